@@ -12,9 +12,11 @@ pub(super) async fn run(
     options: DemoOptions,
     web: Option<SocketAddr>,
     battery: Option<Duration>,
+    failover: bool,
 ) -> Result<(), Failure> {
     let mut demo = Demo::new(options).map_err(|wrong| Failure::Usage(format!("{wrong:#}")))?;
     demo.set_battery(battery);
+    demo.set_failover(failover);
     let played = match web {
         None => demo.run().await,
         Some(address) => {
@@ -29,6 +31,7 @@ pub(super) async fn run(
     };
     match played {
         Ok(true) => Ok(()),
+        Ok(false) if failover => Err(Failure::other("not every VM ran exactly once")),
         Ok(false) => Err(Failure::other("not every VM arrived once, intact")),
         Err(error) if error.is::<NobodyReads>() => {
             Err(Failure::Output(io::ErrorKind::BrokenPipe.into()))

@@ -179,8 +179,9 @@ async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure>
         },
         Command::Web(args) => web::run(daemon(&args.client)?, &args).await,
         Command::Demo(options) => {
-            demo::run(options, matches.and_then(args::web_address), matches.and_then(args::battery))
-                .await
+            let (web, battery) =
+                (matches.and_then(args::web_address), matches.and_then(args::battery));
+            demo::run(options, web, battery, matches.is_some_and(args::shows_failover)).await
         }
         Command::Man { directory } => man::run(&directory),
         Command::Node { json } => processes::node(own, json).await,

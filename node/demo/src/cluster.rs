@@ -40,6 +40,9 @@ const MORE_FOR_EACH: Duration = Duration::from_secs(1);
 /// Pause between two looks at something that is awaited.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
+/// In a host's directory, where its lease guard expects the watchdog.
+pub(crate) const WATCHDOG_SOCKET: &str = "watchdog.sock";
+
 /// What to bring up.
 #[derive(Debug, Clone)]
 pub struct Layout {
@@ -97,6 +100,21 @@ impl Host {
         self.directory.join("state/journal.redb")
     }
 
+    pub(crate) fn has_hypervisor(&self) -> bool {
+        self.hypervisor.is_some()
+    }
+
+    /// A function with which another task can kill all processes of the host. It is valid until one of
+    /// [`Cluster`]'s methods kills or starts one of them.
+    pub(crate) fn reset_line(&self) -> impl FnOnce() + Send + use<> {
+        let children = [&self.node, &self.hypervisor].map(|it| it.as_ref().map(Child::id));
+        let directory = self.directory.clone();
+        move || {
+            children.into_iter().flatten().for_each(kill);
+            leftovers(&directory).into_iter().for_each(kill);
+        }
+    }
+
     fn carrier_pid(&self) -> Option<u32> {
         fs::read_to_string(self.directory.join("run/carrier.pid")).ok()?.trim().parse().ok()
     }
@@ -119,6 +137,14 @@ impl Cluster {
     /// # Errors
     /// If a process does not come up; what it wrote is in its host's `log`.
     pub async fn start(layout: Layout) -> anyhow::Result<Self> {
+        Self::start_with(layout, None).await
+    }
+
+    /// With a `lease`, the hosts are configured for failover, each with a watchdog at [`WATCHDOG_SOCKET`].
+    pub(crate) async fn start_with(
+        layout: Layout,
+        lease: Option<Duration>,
+    ) -> anyhow::Result<Self> {
         let mut cluster = Self {
             lifeline: Lifeline::new().context("cannot make a pipe")?,
             program: layout.program.clone(),
@@ -126,7 +152,7 @@ impl Cluster {
             hosts: Vec::new(),
             wan: None,
         };
-        cluster.prepare(&layout)?;
+        cluster.prepare(&layout, lease)?;
         cluster.start_wan().await?;
         let names: Vec<String> = cluster.hosts.iter().map(|host| host.name.clone()).collect();
         for name in &names {
@@ -141,7 +167,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn prepare(&mut self, layout: &Layout) -> anyhow::Result<()> {
+    fn prepare(&mut self, layout: &Layout, lease: Option<Duration>) -> anyhow::Result<()> {
         let mut nodes: Vec<(String, String, SocketAddr, String)> = Vec::new();
         for (name, site) in &layout.hosts {
             let directory = layout.directory.join(name);
@@ -175,8 +201,15 @@ impl Cluster {
             }
         }
         for (name, site, listen, _) in &nodes {
-            let text =
-                config_text(&layout.directory.join(name), name, site, *listen, &nodes, &routes);
+            let text = config_text(
+                &layout.directory.join(name),
+                name,
+                site,
+                *listen,
+                &nodes,
+                &routes,
+                lease,
+            );
             fs::write(layout.directory.join(name).join("lifeboat.toml"), text)?;
         }
         let shape = wan::protocol::Shape {
@@ -300,7 +333,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A power cut: daemon, carrier and hypervisor of a host with all its VMs.
+    /// A power cut: daemon, carrier, lease guard and hypervisor of a host with all its VMs.
     ///
     /// # Errors
     /// If there is no such host.
@@ -310,7 +343,19 @@ impl Cluster {
         Ok(())
     }
 
-    fn spawn(&self, words: &[&str], file: &Path, log: File) -> anyhow::Result<Child> {
+    pub(crate) fn kill_wan(&mut self) {
+        if let Some(mut wan) = self.wan.take() {
+            // It may have ended by itself.
+            let _ = wan.kill();
+            let _ = wan.wait();
+        }
+    }
+
+    pub(crate) fn program(&self) -> &Path {
+        &self.program
+    }
+
+    pub(crate) fn spawn(&self, words: &[&str], file: &Path, log: File) -> anyhow::Result<Child> {
         let (variable, value) = Lifeline::variable();
         Command::new(&self.program)
             .args(words)
@@ -460,10 +505,7 @@ impl Drop for Cluster {
         for host in &mut self.hosts {
             end(host);
         }
-        if let Some(mut wan) = self.wan.take() {
-            let _ = wan.kill();
-            let _ = wan.wait();
-        }
+        self.kill_wan();
         // A daemon that was killed while it started its carrier has left one that nobody knows.
         for pid in leftovers(&self.directory) {
             kill(pid);
@@ -482,9 +524,10 @@ fn end(host: &mut Host) {
         // The number may belong to another process later.
         let _ = fs::remove_file(host.directory.join("run/carrier.pid"));
     }
+    leftovers(&host.directory).into_iter().for_each(kill);
 }
 
-/// Carriers that were started with a configuration in this directory and still run.
+/// Carriers and lease guards that were started with a configuration in this directory and still run.
 fn leftovers(directory: &Path) -> Vec<u32> {
     let Ok(processes) = fs::read_dir("/proc") else { return Vec::new() };
     let pids = processes.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -492,7 +535,8 @@ fn leftovers(directory: &Path) -> Vec<u32> {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let mut words =
             line.split(|byte| *byte == 0).map(|word| Path::new(OsStr::from_bytes(word)));
-        words.any(|word| word == "carrier") && words.any(|word| word.starts_with(directory))
+        words.any(|word| word == "carrier" || word == "lease-guard")
+            && words.any(|word| word.starts_with(directory))
     })
     .collect()
 }
@@ -569,13 +613,22 @@ fn config_text(
     listen: SocketAddr,
     nodes: &[(String, String, SocketAddr, String)],
     routes: &[wan::protocol::RouteConfig],
+    lease: Option<Duration>,
 ) -> String {
     let at = directory.display();
     let mut text = format!(
         "name = \"{name}\"\nkey_file = \"{at}/node.key\"\nstate_dir = \"{at}/state\"\n\
          run_dir = \"{at}/run\"\nlisten = \"{listen}\"\n\n[hypervisor]\nkind = \"embedded\"\n\
-         socket = \"{at}/hypervisor.sock\"\n\n[host]\nmemory_reserve = \"0B\"\n"
+         socket = \"{at}/hypervisor.sock\"\n"
     );
+    if let Some(lease) = lease {
+        text.push_str(&format!(
+            "recoverable = true\n\n[failover]\nlease = \"{}s\"\n\
+             watchdog = \"simulated:{at}/{WATCHDOG_SOCKET}\"\n",
+            lease.as_secs()
+        ));
+    }
+    text.push_str("\n[host]\nmemory_reserve = \"0B\"\n");
     for (other, there, address, peer) in nodes {
         // Hosts of another site are reached through the WAN.
         let through = routes

@@ -70,6 +70,17 @@ pub(super) fn guests(options: &DemoOptions) -> Vec<(String, Definition)> {
         .collect()
 }
 
+/// The same VMs with an eighth of the memory, for a demo that migrates nothing.
+pub(super) fn small_guests(options: &DemoOptions) -> Vec<(String, Definition)> {
+    let mut guests = guests(options);
+    for (_, guest) in &mut guests {
+        guest.memory = guest.memory / 8 / PAGE * PAGE;
+        guest.working_set = guest.working_set.map(|bytes| bytes / 8);
+        guest.dirty_rate /= 8;
+    }
+    guests
+}
+
 /// Memory of all of them.
 pub(super) fn memory(guests: &[(String, Definition)]) -> u64 {
     guests.iter().map(|(_, guest)| guest.memory).sum()

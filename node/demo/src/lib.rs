@@ -11,6 +11,7 @@
 mod battery;
 pub mod cluster;
 mod disaster;
+mod failover;
 mod guests;
 mod options;
 mod outputs;
@@ -73,6 +74,7 @@ pub struct Demo {
     outputs: Outputs,
     place: Place,
     battery: Option<Duration>,
+    shows_failover: bool,
     viewer: Option<oneshot::Sender<PathBuf>>,
 }
 
@@ -85,13 +87,19 @@ impl Demo {
         options.check()?;
         let outputs = Outputs::open(&options)?;
         let place = Place::make(options.keep.as_deref())?;
-        Ok(Self { options, outputs, place, battery: None, viewer: None })
+        Ok(Self { options, outputs, place, battery: None, shows_failover: false, viewer: None })
     }
 
     /// With a battery, site a loses power after that time, and no daemon is killed before.
     #[doc(hidden)]
     pub fn set_battery(&mut self, battery: Option<Duration>) {
         self.battery = battery;
+    }
+
+    /// Shows unattended failover in place of an evacuation. [`Self::run`] then tells whether every VM runs once.
+    #[doc(hidden)]
+    pub fn set_failover(&mut self, shows_failover: bool) {
+        self.shows_failover = shows_failover;
     }
 
     /// Prepares for a dashboard: the evacuation gets a deadline, and the hosts run on after it until a signal.
@@ -109,17 +117,23 @@ impl Demo {
     /// If the machine has too little memory, a process does not come up, it is interrupted, or
     /// nobody reads the output any more ([`NobodyReads`]). All processes are gone by then.
     pub async fn run(self) -> anyhow::Result<bool> {
-        let Self { options, outputs, mut place, battery, viewer } = self;
-        let guests = guests::guests(&options);
+        let Self { options, outputs, mut place, battery, shows_failover, viewer } = self;
+        let guests =
+            if shows_failover { guests::small_guests(&options) } else { guests::guests(&options) };
         let mut system = sysinfo::System::new();
         system.refresh_memory();
         guests::fit(&options, &guests, system.available_memory())?;
         let (is_viewed, mut interrupted) = (viewer.is_some(), std::pin::pin!(interrupted()));
         let playing = async {
-            match battery {
+            if shows_failover {
+                let played = failover::play(&options, &guests, place.path(), viewer).await;
+                return played.map(|(is_good, cluster, arbiter)| (is_good, cluster, Some(arbiter)));
+            }
+            let played = match battery {
                 Some(time) => battery::play(&options, time, &guests, place.path(), viewer).await,
                 None => play(&options, &guests, outputs, place.path(), viewer).await,
-            }
+            };
+            played.map(|(is_good, cluster)| (is_good, cluster, None))
         };
         let played = tokio::select! {
             played = playing => played,
@@ -131,7 +145,7 @@ impl Demo {
             let _ = writeln!(io::stderr(), "\nThe hosts and the dashboard stay up until Ctrl-C.");
             interrupted.await?;
         }
-        let played = played.map(|(all_intact, _cluster)| all_intact);
+        let played = played.map(|(all_intact, _cluster, _arbiter)| all_intact);
         let is_wanted = !played.as_ref().is_err_and(|error| error.is::<NobodyReads>());
         if is_wanted && !matches!(played, Ok(true)) {
             place.keep();

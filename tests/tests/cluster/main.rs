@@ -11,6 +11,7 @@ mod demo;
 mod destination_lost;
 mod disagreement;
 mod doctor;
+mod failover_demo;
 mod followed;
 mod holder_killed;
 mod host_removed;

@@ -227,6 +227,7 @@ pub(super) const DEMO_EXAMPLES: &str = "\
 Examples:
   lifeboat demo
   lifeboat demo --web
+  lifeboat demo --failover
   lifeboat demo --hosts 2 --vms 4 --wan 200Mbit/s --kill none
   lifeboat demo --kill b2@10s --svg demo.svg --json demo.json
   lifeboat demo --keep /tmp/demo     and meanwhile, to ask one of its hosts:
@@ -238,7 +239,7 @@ compression does not affect the results. By default it takes about a minute and 
 Progress lines lag by up to 250 ms; the final table has exact times.
 
 Exit status:
-  0  every VM arrived once, intact
+  0  every VM arrived once, intact; with --failover, every VM runs exactly once
   1  some did not, the demo failed, Ctrl-C was pressed before its end, or the output was closed
   2  invalid arguments, or a file or directory that cannot be written; nothing was started";
 

@@ -422,7 +422,23 @@ pub fn command() -> clap::Command {
     );
     command
         .mut_subcommand("report", |one| one.arg(html))
-        .mut_subcommand("demo", |one| one.args([web, battery]))
+        .mut_subcommand("demo", |one| add_demo_failover(one.args([web, battery])))
+}
+
+fn add_demo_failover(demo: clap::Command) -> clap::Command {
+    let failover = Arg::new("failover").long("failover").action(clap::ArgAction::SetTrue);
+    let failover = failover.conflicts_with_all(["battery", "kill", "json", "svg"]).help(
+        "Show unattended failover instead: a cut link moves nothing, then site a loses power and \
+         site b boots its VMs. The defaults become 2 hosts and 4 small VMs",
+    );
+    demo.arg(failover)
+        .mut_arg("hosts", |hosts| hosts.default_value_if("failover", "true", "2"))
+        .mut_arg("vms", |vms| vms.default_value_if("failover", "true", "4"))
+}
+
+/// `--failover` in the matches of `demo`.
+pub(super) fn shows_failover(matches: &ArgMatches) -> bool {
+    matches.get_flag("failover")
 }
 
 /// `--html` in the matches of `report`.
