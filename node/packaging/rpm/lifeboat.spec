@@ -11,6 +11,7 @@ Summary: Evacuate libvirt virtual machines without a controller
 License: Apache-2.0
 Requires: qemu-img
 Recommends: libvirt-daemon-kvm, dnsmasq, iproute, jq
+Suggests: fence-agents-all
 
 %description
 Lifeboat runs on every libvirt/KVM host. When a site has to be evacuated, the
@@ -24,17 +25,18 @@ cp -a "%{_sourcedir}/usr" "%{_sourcedir}/etc" "%{buildroot}/"
 if [ -d /run/systemd/system ]; then
     systemd-sysusers lifeboat.conf || :
     systemctl daemon-reload || :
-    # This restarts only the daemon. The carrier keeps the migrations, and the new daemon adopts them.
-    systemctl try-restart lifeboat.service || :
+    # The carrier and the lease guard keep running, and the new daemon adopts them.
+    systemctl try-restart lifeboat.service lifeboat-arbiter.service || :
 fi
 
 %preun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
     systemctl disable --now lifeboat-test.timer || :
+    systemctl disable --now lifeboat-arbiter.service || :
     systemctl disable --now lifeboat.service || :
     if [ -e /etc/lifeboat/lifeboat.toml ]; then /usr/bin/lifeboat carrier --stop >/dev/null || :; fi
 fi
-# A problem with one VM must not leave the package half removed.
+# This also ends the lease guard. A problem with one VM must not leave the package half removed.
 if [ "$1" = 0 ] && [ -e /etc/lifeboat/lifeboat.toml ]; then
     /usr/bin/lifeboat cleanup ||
         echo "lifeboat: to finish, install the package again, correct the above, and run: lifeboat cleanup" >&2
