@@ -72,3 +72,43 @@ tests:
           - { labels: '{alertname="LifeboatTestOverdue"}', value: 1 }
           - { labels: '{alertname="LifeboatVmUnprotected"}', value: 1 }
       - { expr: ALERTS, eval_time: 55m, exp_samples: [] }
+  - interval: 1m
+    # Failover is unarmed for a moment and then for long. Later it is blocked, and at last paused.
+    input_series:
+      - { series: 'lifeboat_survival_failover_vms{job="lifeboat",instance="a1",site="a",state="armed"}', values: 1x360 }
+      - { series: 'lifeboat_survival_failover_vms{job="lifeboat",instance="a1",site="a",state="unarmed"}', values: &unarmed 1x5 0x4 1x19 0x330 }
+      - { series: 'lifeboat_survival_failover_vms{job="lifeboat",instance="b1",site="a",state="unarmed"}', values: *unarmed }
+      - { series: 'lifeboat_daemon_problems{job="lifeboat",instance="b1",code="failover-unarmed"}', values: _x11 1x19 stale }
+      - { series: 'lifeboat_survival_failover_vms{job="lifeboat",instance="b1",site="a",state="blocked"}', values: 0x40 2x9 0x310 }
+      - { series: 'lifeboat_survival_failover_vms{job="lifeboat",instance="b1",site="a",state="paused"}', values: 0x60 3x289 0x10 }
+    promql_expr_test:
+      - { expr: &firing 'count by (alertname, severity) (ALERTS{alertstate="firing"})', eval_time: 5m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: [{ labels: '{alertname="LifeboatFailoverUnarmed",severity="warning"}', value: 1 }]
+      - expr: *firing
+        eval_time: 45m
+        exp_samples: [{ labels: '{alertname="LifeboatFailoverBlocked",severity="critical"}', value: 1 }]
+      - { expr: *firing, eval_time: 4h, exp_samples: [] }
+      - expr: *firing
+        eval_time: 5h30m
+        exp_samples: [{ labels: '{alertname="LifeboatFailoverPaused",severity="warning"}', value: 1 }]
+      - { expr: ALERTS, eval_time: 6h, exp_samples: [] }
+  - interval: 1m
+    # During an evacuation, which has no verdict, a host loses the arbiter and then its lease.
+    input_series:
+      - { series: 'lifeboat_daemon_problems{job="lifeboat",instance="a1",code="arbiter-unreachable"}', values: 1x30 }
+      - { series: 'lifeboat_daemon_problems{job="lifeboat",instance="a1",code="lease-lost"}', values: _x10 1x20 }
+      - { series: 'lifeboat_daemon_problems{job="lifeboat",instance="b1",code="failover-blocked"}', values: _x10 1x20 }
+      - { series: 'lifeboat_daemon_problems{job="lifeboat",instance="b2",code="failover-unarmed"}', values: _x10 1x20 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{ labels: '{alertname="LifeboatServiceProblem",severity="warning"}', value: 1 }]
+      - expr: *firing
+        eval_time: 25m
+        exp_samples:
+          - { labels: '{alertname="LifeboatServiceProblem",severity="warning"}', value: 1 }
+          - { labels: '{alertname="LifeboatLeaseLost",severity="critical"}', value: 1 }
+          - { labels: '{alertname="LifeboatFailoverBlocked",severity="critical"}', value: 1 }
+          - { labels: '{alertname="LifeboatFailoverUnarmed",severity="warning"}', value: 1 }

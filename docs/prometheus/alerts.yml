@@ -17,7 +17,7 @@ groups:
           summary: "{{ $labels.instance }} could not be evacuated. Run `lifeboat doctor` there."
 
       - alert: LifeboatServiceProblem
-        expr: lifeboat_daemon_problems{code!="on-battery"} > 0
+        expr: lifeboat_daemon_problems{code!~"on-battery|failover-unarmed|failover-blocked|lease-lost"} > 0
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -104,3 +104,40 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "VMs of site {{ $labels.site }} without a replica: {{ $value }}. Run `lifeboat doctor`."
+
+      # The survival metrics are absent during an evacuation, so these two rules also use the problem codes.
+      - alert: LifeboatFailoverUnarmed
+        expr: >
+          max by (job) (
+            lifeboat_survival_failover_vms{state="unarmed"}
+            or lifeboat_daemon_problems{code="failover-unarmed"}
+          ) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A VM that has opted in to failover would not be recovered unattended. Run `lifeboat failover`."
+
+      - alert: LifeboatFailoverBlocked
+        expr: >
+          max by (job) (
+            lifeboat_survival_failover_vms{state="blocked"}
+            or lifeboat_daemon_problems{code="failover-blocked"}
+          ) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The host of a VM is lost, and its failover waits for an operator. Run `lifeboat failover` on a reachable host."
+
+      - alert: LifeboatFailoverPaused
+        expr: max by (job) (lifeboat_survival_failover_vms{state="paused"}) > 0
+        for: 4h
+        labels: { severity: warning }
+        annotations:
+          summary: "Failover has been paused for hours. Run `lifeboat failover resume`."
+
+      - alert: LifeboatLeaseLost
+        expr: lifeboat_daemon_problems{code="lease-lost"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has no lease, and cannot run the VMs that fail over unattended. Run `lifeboat failover` there."
