@@ -70,8 +70,14 @@ pub struct FailoverHost {
 }
 
 impl State {
-    pub const ALL: [Self; 6] =
-        [Self::Paused, Self::Recovering, Self::Blocked, Self::Armed, Self::Reporting, Self::Unarmed];
+    pub const ALL: [Self; 6] = [
+        Self::Paused,
+        Self::Recovering,
+        Self::Blocked,
+        Self::Armed,
+        Self::Reporting,
+        Self::Unarmed,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {

@@ -75,6 +75,9 @@ pub struct VmSurvival {
     pub rpo_missed: bool,
     /// Whether it has a replica without a recent test that has passed.
     pub test_due: bool,
+    /// Null unless it has opted in to unattended failover.
+    #[serde(default)]
+    pub failover: Option<crate::failover::State>,
 }
 
 /// What one disaster would do to one VM.

@@ -1,5 +1,6 @@
 //! `lifeboat doctor`: whether hosts and VMs are ready for an evacuation, and what the links carry.
 
+mod failover;
 mod ownership;
 mod replicas;
 mod survival;
@@ -74,7 +75,7 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
         }
         answer => answer?,
     };
-    let survival = survival::take(&daemon).await;
+    let (survival, failover) = tokio::join!(survival::take(&daemon), failover::take(&daemon));
     if let Some(gate) = gate::of_client(&args.client, config) {
         warn_of_own_host(
             &mut diagnosis,
@@ -86,10 +87,12 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
         true => {
             let mut value = with_keys(serde_json::json!(diagnosis), &replicas::json(&overview));
             value["survival"] = serde_json::json!(survival.as_ref().ok());
+            value["failover"] = serde_json::json!(failover.as_ref().ok());
             print_json(&value)
         }
         false => {
-            print((render(&diagnosis, &overview) + "\n" + &survival::section(&survival)).trim_end())
+            let text = render(&diagnosis, &overview) + "\n" + &survival::section(&survival);
+            print((text + &failover::section(&failover)).trim_end())
         }
     }?;
     if !diagnosis.ready {
@@ -99,6 +102,7 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
         )));
     }
     survival::check(&survival, &args.from)?;
+    failover::check(&failover)?;
     if args.measure && diagnosis.links.is_empty() {
         return Err(Failure::NotDone(problem!(
             LinkUnmeasured,

@@ -15,8 +15,17 @@ use crate::{
 };
 
 const FLAG: &str = "operator-key";
-const COMMANDS: [&str; 9] =
-    ["invite", "remove", "config", "recover", "resolve", "protect", "unprotect", "export", "failover"];
+const COMMANDS: [&str; 9] = [
+    "invite",
+    "remove",
+    "config",
+    "recover",
+    "resolve",
+    "protect",
+    "unprotect",
+    "export",
+    "failover",
+];
 
 pub(super) const HELP: &str = "\
 Examples:

@@ -83,7 +83,9 @@ pub(super) async fn lease_guard(config: &Path) -> Result<(), Failure> {
     lifeline::hang_on();
     let config = Config::load(config)?;
     let _log = logging::init(LogLevel::default(), LogTarget::Terminal)?;
-    Ok(tokio::task::spawn_blocking(move || crate::guard::run(config)).await.context("the lease guard failed")??)
+    Ok(tokio::task::spawn_blocking(move || crate::guard::run(config))
+        .await
+        .context("the lease guard failed")??)
 }
 
 pub(super) fn socket_broker(

@@ -71,6 +71,7 @@ fn render(status: &Status, peers: &PeerData, standby: &Standby, all: bool) -> St
         let _ = write!(out, "\nLINKS\n{}\n", links(&status.links));
     }
     out.extend(standby.survival.iter().map(|it| crate::render::survival::section(it, false)));
+    out.extend(standby.failover.iter().map(|it| crate::render::failover::section(it, false)));
     out.push_str(&standby.section());
     out.push_str(&operations::section(&standby.operations, all));
     out.push_str(&evacuations(&status.evacuations, peers, all));

@@ -1,6 +1,8 @@
 //! `[failover]` and `[[fence]]`: which VMs are recovered without an operator, and what proves that a host is off.
 
-use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf, str::FromStr, time::Duration};
+use std::{
+    collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf, str::FromStr, time::Duration,
+};
 
 use lifeboat_protocol::{
     ids::{NodeId, VmId},
@@ -97,13 +99,15 @@ impl Failover {
     pub(super) fn read(top: &mut Section, problems: &mut Problems) -> Self {
         let (mut section, mut all) = (top.table("failover", problems), Self::default());
         all.arbiter = optional(section.take("arbiter"), problems, str::parse);
-        all.watchdog = optional(section.take("watchdog"), problems, watchdog).unwrap_or(all.watchdog);
+        all.watchdog =
+            optional(section.take("watchdog"), problems, watchdog).unwrap_or(all.watchdog);
         all.settings.arbiter = all.arbiter.map(|it| arbiter_id(it.key));
         all.settings.lease = optional(section.take("lease"), problems, lease).unwrap_or(LEASE);
         all.settings.is_paused = optional(section.take("paused"), problems, yes).unwrap_or(false);
         for entry in section.pairs("vms", problems) {
             let vm = |text: &str| {
-                let id: lifeboat_hypervisor::VmId = entry.key.parse().map_err(|_| "the key must be a VM's UUID")?;
+                let id: lifeboat_hypervisor::VmId =
+                    entry.key.parse().map_err(|_| "the key must be a VM's UUID")?;
                 Ok((VmId(id.0), opt_in(text)?))
             };
             all.settings.vms.extend(scalar(&entry, problems, &vm));
@@ -111,7 +115,8 @@ impl Failover {
         section.finish(problems);
         for mut fence in top.tables("fence", problems) {
             let line = fence.line;
-            let host = required(fence.take("host"), "host", "[[fence]]", line, problems, parse_name);
+            let host =
+                required(fence.take("host"), "host", "[[fence]]", line, problems, parse_name);
             let [program, options] = ["agent", "options"]
                 .map(|key| required(fence.take(key), key, "[[fence]]", line, problems, parse_path));
             fence.finish(problems);
@@ -217,8 +222,11 @@ mod tests {
     #[test]
     fn nothing_fails_over_by_default_and_each_choice_is_read_back() {
         assert_eq!(load("").unwrap(), Failover::default());
-        for (uses_leases, reports_only) in [(true, false), (false, false), (true, true), (false, true)] {
-            let choice = OptIn { max_data_loss: Duration::from_secs(90), uses_leases, reports_only };
+        for (uses_leases, reports_only) in
+            [(true, false), (false, false), (true, true), (false, true)]
+        {
+            let choice =
+                OptIn { max_data_loss: Duration::from_secs(90), uses_leases, reports_only };
             let read = load(&format!("[failover.vms]\n{VM} = '{}'", opt_in_text(&choice))).unwrap();
             assert_eq!(read.settings.vms, [(VmId([7; 16]), choice)].into());
         }

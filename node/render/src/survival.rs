@@ -49,7 +49,8 @@ pub fn section(survival: &Survival, in_full: bool) -> String {
 }
 
 fn of_vms(survival: &Survival) -> String {
-    let mut made = table(&[
+    let has_failover = survival.vms.iter().any(|it| it.failover.is_some());
+    let mut columns = vec![
         "VM",
         "HOST",
         "IF POWER FAILS",
@@ -57,10 +58,12 @@ fn of_vms(survival: &Survival) -> String {
         "DATA LOST",
         "TIME TO SERVICE",
         "LAST TEST",
-    ]);
+    ];
+    columns.extend(has_failover.then_some("FAILOVER"));
+    let mut made = table(&columns);
     for vm in &survival.vms {
         let Fate { to, data_loss_s, time_to_service_ms, .. } = &vm.site_loss;
-        made.add_row(vec![
+        let mut row = vec![
             Cell::new(short(&vm.name)),
             Cell::new(short(&vm.host)),
             outcome(&vm.power_failure),
@@ -68,7 +71,9 @@ fn of_vms(survival: &Survival) -> String {
             Cell::new(figure(data_loss_s.map(data_loss), to.is_some())),
             Cell::new(figure(time_to_service_ms.map(time), to.is_some())),
             Cell::new(vm.last_test.as_ref().map_or("-".into(), last_test)),
-        ]);
+        ];
+        row.extend(has_failover.then(|| Cell::new(vm.failover.map_or("-", |it| it.name()))));
+        made.add_row(row);
     }
     text(made)
 }

@@ -79,7 +79,8 @@ pub fn write<T: Format>(path: &Path, record: &T, mode: u32) -> Result<(), Error>
 pub fn write_volatile<T: Format>(path: &Path, record: &T, mode: u32) -> Result<(), Error> {
     let new = path.with_added_extension("new");
     let write = || {
-        let mut file = fs::File::options().write(true).create(true).truncate(true).mode(mode).open(&new)?;
+        let mut file =
+            fs::File::options().write(true).create(true).truncate(true).mode(mode).open(&new)?;
         file.write_all(&encode(record)?)?;
         fs::rename(&new, path)
     };

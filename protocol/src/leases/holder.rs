@@ -110,7 +110,8 @@ pub struct Report {
 impl Report {
     /// Whether nothing depends on the guard.
     pub fn is_idle(&self) -> bool {
-        self.promises.is_empty() && self.lapses.values().all(|(_, is_acknowledged)| *is_acknowledged)
+        self.promises.is_empty()
+            && self.lapses.values().all(|(_, is_acknowledged)| *is_acknowledged)
     }
 
     /// The VMs with a promise that no lease covers.

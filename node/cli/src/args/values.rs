@@ -36,7 +36,7 @@ pub(crate) fn deadline(text: &str) -> Result<Duration, String> {
     }
 }
 
-pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
+pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
     let with_port = text.parse::<SocketAddr>();
     let bracketed = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
     let alone = || match bracketed {

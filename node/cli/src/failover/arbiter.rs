@@ -77,7 +77,8 @@ impl ArbiterCommand {
 /// A join whose answer was lost is repeated with the same key.
 fn identity(directory: &Path) -> anyhow::Result<NodeIdentity> {
     let file = arbiter::key_file(directory);
-    lifeboat_store::create_directory(directory, 0o700).with_context(|| format!("cannot make {}", directory.display()))?;
+    lifeboat_store::create_directory(directory, 0o700)
+        .with_context(|| format!("cannot make {}", directory.display()))?;
     if !file.exists() {
         NodeIdentity::generate().store(&file)?;
     }
@@ -85,11 +86,17 @@ fn identity(directory: &Path) -> anyhow::Result<NodeIdentity> {
 }
 
 fn all_addresses(of: SocketAddr) -> SocketAddr {
-    let ip: IpAddr = if of.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    let ip: IpAddr =
+        if of.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     if of.ip().is_loopback() { of } else { (ip, of.port()).into() }
 }
 
-async fn join(token: &str, address: Option<SocketAddr>, listen: Option<SocketAddr>, directory: &Path) -> Result<(), Failure> {
+async fn join(
+    token: &str,
+    address: Option<SocketAddr>,
+    listen: Option<SocketAddr>,
+    directory: &Path,
+) -> Result<(), Failure> {
     let token = read_token(token)?;
     let endpoint = Endpoint::new(identity(directory)?.keypair().clone())?;
     let (mut connection, route) = reach(&endpoint, &token).await.map_err(Failure::NotDone)?;
@@ -98,7 +105,8 @@ async fn join(token: &str, address: Option<SocketAddr>, listen: Option<SocketAdd
     let roster = match timeout(LIFETIME, connection.call(&request)).await {
         Ok(Ok(Reply::Roster(roster))) => roster,
         Ok(Ok(Reply::Refused(why))) => {
-            let why = compat::problem(&why).reworded(|why| format!("the inviter {}", legible::text(why)));
+            let why =
+                compat::problem(&why).reworded(|why| format!("the inviter {}", legible::text(why)));
             return Err(Failure::NotDone(why));
         }
         _ => {
@@ -107,9 +115,13 @@ async fn join(token: &str, address: Option<SocketAddr>, listen: Option<SocketAdd
             ));
         }
     };
-    arbiter::set_up(directory, listen.unwrap_or(all_addresses(address)), roster).map_err(|error| {
-        Failure::other(format!("the cluster has this arbiter, but {error}; fix that, and repeat the same command"))
-    })?;
+    arbiter::set_up(directory, listen.unwrap_or(all_addresses(address)), roster).map_err(
+        |error| {
+            Failure::other(format!(
+                "the cluster has this arbiter, but {error}; fix that, and repeat the same command"
+            ))
+        },
+    )?;
     let start = match directory == Path::new(DIRECTORY) {
         true => "systemctl enable --now lifeboat-arbiter".to_owned(),
         false => format!("lifeboat arbiter run --dir {}", directory.display()),

@@ -32,7 +32,7 @@ Exit status:
   1  refused, the change is stored but not in force yet, or no daemon answers
   2  invalid arguments";
 
-const PATIENCE: Duration = Duration::from_secs(100);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(100);
 
 /// Recover chosen VMs without an operator when their host or site is lost.
 #[derive(Debug, Args)]
@@ -95,7 +95,7 @@ impl FailoverArgs {
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), Failure> {
         let (daemon, json) = (&Daemon::find(self.client(), config)?, self.client().json);
         let (state, result) = match self.action {
-            None => (take(daemon, false, true).await?, Ok(())),
+            None => (take(daemon, true).await?, Ok(())),
             Some(Action::Enable(args)) => change::enable(daemon, args).await?,
             Some(Action::Disable { vms, .. }) => change::disable(daemon, vms).await?,
             Some(Action::Pause(_)) => change::pause(daemon).await?,
@@ -109,15 +109,9 @@ impl FailoverArgs {
     }
 }
 
-pub(crate) async fn take(daemon: &Daemon, tests_agents: bool, always: bool) -> Result<Failovers, Failure> {
-    daemon.call(&FailoverRequest::Failover { tests_agents, always }, PATIENCE).await.map_err(crate::replicas::reworded)
-}
-
-/// Fails if a VM would not fail over as it should, or a fence agent does not work.
-pub(crate) fn check(state: &Failovers) -> Result<(), Failure> {
-    let of_vms = state.vms.iter().filter(|it| it.state.needs_attention() && !it.report_only);
-    let of_vms = of_vms.filter_map(|it| Some(it.problem.as_ref()?.about(&it.name)));
-    let of_agents = state.hosts.iter().flat_map(|it| it.problems.clone());
-    let mut all = of_vms.chain(of_agents.filter(|it| it.code == lifeboat_protocol::codes::Code::FenceFailed));
-    all.next().map_or(Ok(()), |first| Err(Failure::NotDone(first.legible())))
+pub(crate) async fn take(daemon: &Daemon, always: bool) -> Result<Failovers, Failure> {
+    daemon
+        .call(&FailoverRequest::Failover { tests_agents: false, always }, PATIENCE)
+        .await
+        .map_err(crate::replicas::reworded)
 }

@@ -31,8 +31,8 @@ Examples:
   lifeboat config unset site.a.protect.to
   lifeboat config apply shared.toml
 
-The tables link, mapping, replication, monitoring, power, protect and manager can be shared, as can storage.survives and \
-storage.evacuate. A host's file goes before its site's values, and those before the cluster's. Write a list with commas.
+The tables link, mapping, replication, monitoring, power, protect and manager can be shared, as can storage.survives, \
+storage.evacuate and failover.lease. A host's file goes before its site's values, and those before the cluster's. Write a list with commas.
 
 Exit status:
   0  the change is stored on this host; members that have yet to confirm it are named
@@ -132,6 +132,7 @@ impl ConfigCommand {
             _ => format!("{prefix}{key}"),
         };
         let values = values.into_iter().map(|(key, value)| (scoped(key), value)).collect();
+        refuse_opt_ins(&values)?;
         refuse_if_unknown(&daemon, &values).await?;
         submit(
             &daemon,
@@ -142,10 +143,24 @@ impl ConfigCommand {
     }
 }
 
+/// `failover enable` checks the watchdogs and says what opting in means.
+fn refuse_opt_ins(values: &Values) -> Result<(), Failure> {
+    match values
+        .keys()
+        .find(|key| key.replace(['"', '\''], "").starts_with(crate::config::failover::VMS))
+    {
+        Some(key) => Err(Failure::Usage(format!(
+            "change {key} with `lifeboat failover enable` or `lifeboat failover disable`"
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// A host that does not know a shared setting fails `doctor` until it is upgraded.
 async fn refuse_if_unknown(daemon: &Daemon, values: &Values) -> Result<(), Failure> {
     let is_new = |key: &str| {
         ["storage.survives", "storage.evacuate", "manager.kind"].iter().any(|it| key.ends_with(it))
+            || key.starts_with("failover.")
             || key.split_once("mapping.").is_some_and(|it| it.1.split('.').nth(1) == Some("ports"))
     };
     let Some((key, _)) = values.iter().find(|(key, value)| value.is_some() && is_new(key)) else {

@@ -119,7 +119,9 @@ async fn check_lease(domain: &Domain, config: Option<&Path>) -> Result<(), Failu
     let (Some(vm), [state_dir, run_dir]) = (domain.id, directories(config)) else { return Ok(()) };
     let Some(why) = guard::client::refusal([&state_dir, &run_dir], vm).await else { return Ok(()) };
     Gate::new(&state_dir, &run_dir).end_start(domain);
-    Err(Failure::NotDone(problem!(LeaseLost, "{} must not start here: {why}", domain.name).legible()))
+    Err(Failure::NotDone(
+        problem!(LeaseLost, "{} must not start here: {why}", domain.name).legible(),
+    ))
 }
 
 /// Why the VM must not start. Otherwise the daemon sees the start from now on.

@@ -80,13 +80,18 @@ pub(super) async fn run(args: &UnfenceArgs, config: Option<&Path>) -> Result<(),
     let (mut vms, refusals): (Vec<_>, Vec<_>) =
         vms.into_iter().partition(|it| it.refusal.is_none());
     done.failures.extend(refusals.into_iter().filter_map(|it| it.refusal));
+    let unattended = stays_unrecovered(daemon.as_ref(), &vms).await;
     if args.yes {
+        unattended.iter().for_each(|it| remark(&format!("warning: you confirm this: {it}")));
         vms.iter().filter_map(going_back).for_each(|it| remark(&format!("warning: {it}")));
         // Only the flag confirms that.
         vms.iter_mut().for_each(|it| it.not_held_by = None);
     } else if !vms.is_empty() {
         let request = format!("Let {} start on this host?", list(vms.iter().map(|it| &it.name)));
-        question(&vms, silent, &done.failures, args.not_held || daemon.is_none()).ask(&request)?;
+        let mut question =
+            question(&vms, silent, &done.failures, args.not_held || daemon.is_none());
+        question.claims.extend(unattended);
+        question.ask(&request)?;
     }
     for not_held in [false, true] {
         let some = vms.iter().filter(|it| not_held == (args.not_held || it.not_held_by.is_some()));
@@ -234,6 +239,20 @@ fn question(
     claims.extend(vms.iter().filter_map(going_back));
     let left_out = refusals.iter().map(|why| format!("Left out: {why}."));
     Question { silent, facts: left_out.chain([format!("Warning: {RISK}.")]).collect(), claims }
+}
+
+/// The claim that is needed for VMs which have opted in to failover.
+async fn stays_unrecovered(daemon: Option<&Daemon>, vms: &[Release]) -> Option<String> {
+    let state = crate::failover::take(daemon?, false).await.ok()?;
+    let acting = state.vms.iter().filter(|it| !it.report_only).map(|it| &it.name);
+    let names = Vec::from_iter(acting.filter(|name| vms.iter().any(|it| it.name == **name)));
+    (!names.is_empty()).then(|| {
+        format!(
+            "No other host has recovered these VMs by unattended failover, or will, for example because it or the \
+             arbiter is off: {}",
+            list(names)
+        )
+    })
 }
 
 fn going_back(vm: &Release) -> Option<String> {

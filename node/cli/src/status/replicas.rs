@@ -5,7 +5,13 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::{
-    api::{HostInfo, operations::OperationInfo, owners::Fence, survival::Survival},
+    api::{
+        HostInfo,
+        failover::{FailoverRequest, Failovers},
+        operations::OperationInfo,
+        owners::Fence,
+        survival::Survival,
+    },
     connect::Daemon,
     gate::Gate,
     legible,
@@ -22,6 +28,8 @@ use crate::{
 
 /// Enough for a round trip to another site.
 const PATIENCE: Duration = Duration::from_millis(700);
+/// Only a cluster with opted-in VMs takes any time. It waits 3 s for a host that has just failed.
+const FAILOVER_WITHIN: Duration = Duration::from_secs(4);
 const REPLICAS_SHOWN: usize = 10;
 
 #[derive(Debug, Default, Serialize)]
@@ -33,16 +41,20 @@ pub(super) struct Standby {
     pub(super) operations: Vec<OperationInfo>,
     /// Null if the daemon has not answered in time.
     pub(super) survival: Option<Survival>,
+    /// Null if the daemon has not answered in time.
+    pub(super) failover: Option<Failovers>,
     #[serde(skip)]
     pub(super) problems: Vec<Problem>,
 }
 
 impl Standby {
     pub(super) async fn take(daemon: &Daemon, gate: Option<Gate>) -> Self {
-        let (overview, operations, survival) = tokio::join!(
+        let request = FailoverRequest::Failover { tests_agents: false, always: false };
+        let (overview, operations, survival, failover) = tokio::join!(
             Overview::take(daemon, PATIENCE),
             super::operations::take(daemon),
-            survival(daemon, PATIENCE, false)
+            survival(daemon, PATIENCE, false),
+            daemon.call(&request, FAILOVER_WITHIN)
         );
         let mut fences = overview.fences(gate.as_ref());
         let of_fences = fences.iter().map(|(vm, fence)| fence_trouble(vm, fence).into());
@@ -56,6 +68,7 @@ impl Standby {
             held_vms: fences.into_keys().collect(),
             operations,
             survival: survival.ok(),
+            failover: failover.ok(),
             problems,
         }
     }

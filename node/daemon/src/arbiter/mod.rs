@@ -19,8 +19,8 @@ use tokio::{
 };
 use tracing::{debug, info};
 
-pub use self::store::{key_file, set_up};
 use self::store::Store;
+pub use self::store::{key_file, set_up};
 use crate::{
     config::members::Key,
     drivers::{
@@ -38,9 +38,12 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Serves for ever.
 pub async fn run(directory: &Path) -> anyhow::Result<()> {
     let (store, listen): (Store, SocketAddr) = Store::open(directory)?;
-    let endpoint = Arc::new(Endpoint::new(NodeIdentity::load(&key_file(directory))?.keypair().clone())?);
-    let listener = TcpListener::bind(listen).await.with_context(|| format!("cannot listen on {listen}"))?;
-    let (store, strangers) = (Arc::new(Mutex::new(store)), Arc::new(Semaphore::new(MOST_STRANGERS)));
+    let endpoint =
+        Arc::new(Endpoint::new(NodeIdentity::load(&key_file(directory))?.keypair().clone())?);
+    let listener =
+        TcpListener::bind(listen).await.with_context(|| format!("cannot listen on {listen}"))?;
+    let (store, strangers) =
+        (Arc::new(Mutex::new(store)), Arc::new(Semaphore::new(MOST_STRANGERS)));
     info!(%listen, "the arbiter is ready");
     loop {
         let Ok((stream, address)) = listener.accept().await else {
@@ -58,12 +61,19 @@ pub async fn run(directory: &Path) -> anyhow::Result<()> {
     }
 }
 
-async fn serve(stream: TcpStream, endpoint: &Endpoint, store: Arc<Mutex<Store>>, slot: impl Send) -> io::Result<()> {
+async fn serve(
+    stream: TcpStream,
+    endpoint: &Endpoint,
+    store: Arc<Mutex<Store>>,
+    slot: impl Send,
+) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let (stream, peer) = timeout(KNOWN_WITHIN, endpoint.accept_directly(stream)).await??;
     let (mut connection, key, known) = (Connection::new(stream), Key(peer), Arc::clone(&store));
     if !spawn_blocking(move || lock(&known).knows(key)).await? {
-        return connection.send(&Reply::Refused("the arbiter has not heard of this host yet".into())).await;
+        return connection
+            .send(&Reply::Refused("the arbiter has not heard of this host yet".into()))
+            .await;
     }
     drop(slot);
     loop {

@@ -86,12 +86,16 @@ impl Store {
         let files = lifeboat_store::list(&directory.join("hosts"))?;
         for path in files.iter().filter(|it| it.extension().is_some_and(|it| it == "json")) {
             let host = lifeboat_store::read::<Host>(path);
-            let Some(host) = host.context("move the file away, and start the arbiter again")? else { continue };
+            let Some(host) = host.context("move the file away, and start the arbiter again")?
+            else {
+                continue;
+            };
             tenants.extend(host.tenant.map(|it| (NodeId::of(&host.name), it)));
             claims.extend(host.claims.map(|it| (NodeId::of(&host.name), it)));
         }
         let me = arbiter_id(Key(NodeIdentity::load(&key_file(directory))?.peer_id()));
-        let (arbiter, listen) = (Arbiter::new(clock::now(), me, tenants, claims.clone()), setup.listen);
+        let (arbiter, listen) =
+            (Arbiter::new(clock::now(), me, tenants, claims.clone()), setup.listen);
         let (directory, versions) = (directory.to_owned(), BTreeMap::new());
         Ok((Self { directory, setup, arbiter, versions, claims, _lock: lock }, listen))
     }
@@ -108,14 +112,17 @@ impl Store {
             (None, Some(name), Request::Lease(_)) => {
                 Ok(Reply::Lease(self.arbiter.renew_former(clock::now(), NodeId::of(name))))
             }
-            (Some(name), _, Request::Inquiry { inquiry, roster }) => self.merge(roster).and_then(|()| {
-                let (host, overtaken) = (NodeId::of(&name), || Reply::Refused("it was overtaken".into()));
-                let finding = self.arbiter.inquire(clock::now(), host, &inquiry);
-                if self.arbiter.record(host).1 != self.claims.get(&host) {
-                    self.store(&name)?;
-                }
-                Ok(finding.map_or_else(overtaken, Reply::Finding))
-            }),
+            (Some(name), _, Request::Inquiry { inquiry, roster }) => {
+                self.merge(roster).and_then(|()| {
+                    let (host, overtaken) =
+                        (NodeId::of(&name), || Reply::Refused("it was overtaken".into()));
+                    let finding = self.arbiter.inquire(clock::now(), host, &inquiry);
+                    if self.arbiter.record(host).1 != self.claims.get(&host) {
+                        self.store(&name)?;
+                    }
+                    Ok(finding.map_or_else(overtaken, Reply::Finding))
+                })
+            }
             _ => Ok(Reply::Refused("this is an arbiter, which does not do that".into())),
         };
         answered.unwrap_or_else(|error| {
@@ -137,10 +144,15 @@ impl Store {
     fn store(&mut self, name: &str) -> Result<(), Error> {
         let host = NodeId::of(name);
         let (tenant, claims) = self.arbiter.record(host);
-        let record = Host { name: name.to_owned(), tenant: tenant.cloned(), claims: claims.cloned() };
+        let record =
+            Host { name: name.to_owned(), tenant: tenant.cloned(), claims: claims.cloned() };
         self.versions.remove(&host);
         self.claims.remove(&host);
-        lifeboat_store::write(&self.directory.join(format!("hosts/{name}.json")), &record, PRIVATE)?;
+        lifeboat_store::write(
+            &self.directory.join(format!("hosts/{name}.json")),
+            &record,
+            PRIVATE,
+        )?;
         self.claims.extend(record.claims.map(|it| (host, it)));
         Ok(())
     }
@@ -192,17 +204,23 @@ mod tests {
         NodeIdentity::generate().store(&key_file(directory.path())).unwrap();
         let [a1, b1, evil] = [(); 3].map(|()| Key(libp2p::PeerId::random()));
         let roster = |members: &[(Key, &str)], former: &[(Key, &str)]| {
-            let [members, former] =
-                [members, former].map(|it| it.iter().map(|(key, name)| (*key, (*name).to_owned())).collect());
+            let [members, former] = [members, former]
+                .map(|it| it.iter().map(|(key, name)| (*key, (*name).to_owned())).collect());
             Roster { members, former }
         };
         let tell = |store: &mut Store, from, roster| {
-            matches!(store.answer(from, Request::Inquiry { inquiry: Inquiry::default(), roster }), Reply::Finding(_))
+            matches!(
+                store.answer(from, Request::Inquiry { inquiry: Inquiry::default(), roster }),
+                Reply::Finding(_)
+            )
         };
-        set_up(directory.path(), "127.0.0.1:1".parse().unwrap(), roster(&[(a1, "a1")], &[])).unwrap();
+        set_up(directory.path(), "127.0.0.1:1".parse().unwrap(), roster(&[(a1, "a1")], &[]))
+            .unwrap();
         let mut store = Store::open(directory.path()).unwrap().0;
         assert!(!store.knows(b1) && !tell(&mut store, b1, roster(&[(b1, "b1")], &[])));
-        assert!(tell(&mut store, a1, roster(&[(b1, "b1"), (evil, "../x")], &[])) && !store.knows(evil));
+        assert!(
+            tell(&mut store, a1, roster(&[(b1, "b1"), (evil, "../x")], &[])) && !store.knows(evil)
+        );
         assert!(tell(&mut store, b1, roster(&[], &[(a1, "a1")])));
         assert!(Store::open(directory.path()).is_err(), "a second process");
         drop(store);

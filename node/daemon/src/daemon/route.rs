@@ -50,7 +50,13 @@ impl Daemon {
             journal: &self.journal,
             hypervisor: &self.hypervisor,
             carrier: &self.carrier,
-            problems: [self.membership.problems(), &self.services.problems(), &self.standby.problems(), &unreadable].concat(),
+            problems: [
+                self.membership.problems(),
+                &self.services.problems(),
+                &self.standby.problems(),
+                &unreadable,
+            ]
+            .concat(),
         }
     }
 }

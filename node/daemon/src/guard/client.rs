@@ -80,7 +80,8 @@ fn is_absent(error: &io::Error) -> bool {
 pub(crate) async fn order(config: &Config, orders: Orders) -> Result<Status, String> {
     let files = Files::new(&config.state_dir, &config.run_dir);
     let (request, log) = (Request::Orders(orders.into()), files.log());
-    let failed = |error| format!("the lease guard does not answer ({error}); see {}", log.display());
+    let failed =
+        |error| format!("the lease guard does not answer ({error}); see {}", log.display());
     match ask(&files, &request).await {
         Err(error) if is_absent(&error) => {}
         answer => return answer.map_err(failed),
@@ -88,7 +89,8 @@ pub(crate) async fn order(config: &Config, orders: Orders) -> Result<Status, Str
     let mut command = own_program();
     command.arg("lease-guard").arg("--config").arg(&config.file).env_remove("NOTIFY_SOCKET");
     command.stderr(File::options().create(true).append(true).open(&log).map_err(failed)?);
-    let mut child = command.stdin(lifeline::passed_on()).stdout(Stdio::null()).spawn().map_err(failed)?;
+    let mut child =
+        command.stdin(lifeline::passed_on()).stdout(Stdio::null()).spawn().map_err(failed)?;
     tokio::spawn(async move { child.wait().await });
     let deadline = Instant::now() + START_WITHIN;
     loop {

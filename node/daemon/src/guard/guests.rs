@@ -9,7 +9,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use lifeboat_hypervisor::{Hypervisor, RunState, embedded::EmbeddedHypervisor, restart::PowerOrder};
+use lifeboat_hypervisor::{
+    Hypervisor, RunState, embedded::EmbeddedHypervisor, restart::PowerOrder,
+};
 use lifeboat_protocol::VmId;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
@@ -49,7 +51,8 @@ impl Guests {
     pub(super) fn obstacle(&self) -> Option<String> {
         let Self::Libvirt { is_system, .. } = self else { return None };
         let has_hook = fs::metadata(HOOK).is_ok_and(|it| it.is_file() && it.mode() & 0o100 != 0);
-        let lacks_hook = (!has_hook).then(|| format!("the libvirt hook {HOOK} is missing; install it"));
+        let lacks_hook =
+            (!has_hook).then(|| format!("the libvirt hook {HOOK} is missing; install it"));
         (!is_system).then(|| "leases need the libvirt URI qemu:///system".into()).or(lacks_hook)
     }
 
@@ -68,7 +71,9 @@ impl Guests {
     /// As of the last look, each with its name.
     pub(super) fn running(&self) -> Box<dyn Iterator<Item = (VmId, &str)> + '_> {
         match self {
-            Self::Libvirt { processes, .. } => Box::new(processes.all.values().map(|it| (it.vm, &*it.name))),
+            Self::Libvirt { processes, .. } => {
+                Box::new(processes.all.values().map(|it| (it.vm, &*it.name)))
+            }
             Self::Embedded(_, running) => Box::new(running.iter().map(|(vm, name)| (*vm, &**name))),
         }
     }
@@ -107,7 +112,9 @@ impl Processes {
 
     fn look(&mut self) {
         self.all.retain(|_, it| !it.has_exited());
-        for path in fs::read_dir(&self.pid_files).into_iter().flatten().flatten().map(|it| it.path()) {
+        for path in
+            fs::read_dir(&self.pid_files).into_iter().flatten().flatten().map(|it| it.path())
+        {
             let name = path.file_name().and_then(|it| it.to_str()?.strip_suffix(".pid"));
             if let Some(name) = name.filter(|name| self.all.values().all(|it| it.name != *name)) {
                 self.all.extend(Process::open(name, &path));
@@ -162,7 +169,8 @@ mod tests {
             command.args(["-c", "trap '' TERM; echo; read -r _", "qemu"]).args(arguments);
             let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
             child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
-            fs::write(directory.path().join(format!("{name}.pid")), child.id().to_string()).unwrap();
+            fs::write(directory.path().join(format!("{name}.pid")), child.id().to_string())
+                .unwrap();
             child
         };
         let mut guest = spawn("db", &["-uuid", &VmId([7; 16]).to_string()]);

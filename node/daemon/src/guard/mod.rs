@@ -32,15 +32,15 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-pub(crate) use self::{
-    files::{Contact, Files},
-    renew::connect,
-};
 use self::{
     client::{Orders, Request, Status},
     files::{Running, Stored},
     guests::Guests,
     watchdog::Watchdog,
+};
+pub(crate) use self::{
+    files::{Contact, Files},
+    renew::connect,
 };
 use crate::{
     config::Config,
@@ -106,7 +106,8 @@ async fn serve(config: &Config) -> anyhow::Result<()> {
     info!("the lease guard is ready");
     loop {
         guard.review().await;
-        let is_needed = guard.holder.standing().next().is_some() || guard.holder.unstored().is_some();
+        let is_needed =
+            guard.holder.standing().next().is_some() || guard.holder.unstored().is_some();
         if !guard.watchdog.is_armed() && (is_signalled || guard.is_dismissed && !is_needed) {
             return Ok(fs::remove_file(files.socket())?);
         }
@@ -157,7 +158,8 @@ impl Guard {
     async fn review(&mut self) {
         self.guests.look().await;
         let now = clock::now();
-        let running = BTreeMap::from_iter(self.guests.running().map(|(vm, it)| (vm, it.to_owned())));
+        let running =
+            BTreeMap::from_iter(self.guests.running().map(|(vm, it)| (vm, it.to_owned())));
         self.starting.retain(|vm, at| !running.contains_key(vm) && now.since(*at) < STARTS_WITHIN);
         self.holder.review(now, self.watchdog.timeout().ok().filter(|_| self.obstacle().is_none()));
         let order = self.holder.watchdog(&self.present());
@@ -187,9 +189,11 @@ impl Guard {
         let is_due = |it: &mut Stored| promises.is_some() || it.contacts != self.contacts;
         if let Some(before) = self.stored.take_if(is_due) {
             let promises = promises.cloned().unwrap_or(before.promises);
-            let (files, stored) = (self.files.clone(), Stored { promises, contacts: self.contacts.clone() });
+            let (files, stored) =
+                (self.files.clone(), Stored { promises, contacts: self.contacts.clone() });
             self.tasks.spawn_blocking(move || {
-                let result = files.store(&stored).inspect_err(|_| std::thread::sleep(STORES_AGAIN_AFTER));
+                let result =
+                    files.store(&stored).inspect_err(|_| std::thread::sleep(STORES_AGAIN_AFTER));
                 Done::Stored(stored, result)
             });
         }
@@ -262,7 +266,11 @@ impl Guard {
         self.review().await;
         let running = self.present();
         let stopped = self.stopped.extract_if(.., |vm| !running.contains(vm)).collect();
-        Status { report: self.holder.report(Some(clock::now())), obstacle: self.obstacle(), stopped }
+        Status {
+            report: self.holder.report(Some(clock::now())),
+            obstacle: self.obstacle(),
+            stopped,
+        }
     }
 
     /// Whether a guest may start.
@@ -273,7 +281,8 @@ impl Guard {
         }
         self.starting.insert(vm, clock::now());
         self.review().await;
-        let may_start = !self.holder.is_watched(vm) || self.watchdog.is_running() && !self.holder.must_stop(vm);
+        let may_start =
+            !self.holder.is_watched(vm) || self.watchdog.is_running() && !self.holder.must_stop(vm);
         self.starting.retain(|it, _| may_start || *it != vm);
         may_start
     }

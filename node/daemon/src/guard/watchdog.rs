@@ -71,7 +71,9 @@ impl Watchdog {
         match (&self.failure, self.tested.as_ref().filter(is_current)) {
             (Some((_, why)), _) => Err(why.clone()),
             (None, Some(it)) => Ok(it.timeout),
-            (None, None) => Err("the watchdog has not been tested with its present settings yet".into()),
+            (None, None) => {
+                Err("the watchdog has not been tested with its present settings yet".into())
+            }
         }
     }
 
@@ -96,13 +98,18 @@ impl Watchdog {
         let result = match order {
             // Opening it again would feed it.
             Order::Starve if !is_new => Ok(()),
-            Order::Feed | Order::Starve => self.handle().and_then(|mut it| it.feed().map(|()| self.open = Some(it))),
+            Order::Feed | Order::Starve => {
+                self.handle().and_then(|mut it| it.feed().map(|()| self.open = Some(it)))
+            }
             Order::Off if self.is_armed() => self.disarm(),
             Order::Off => self.test(),
         };
         if let (Err(error), Some((kind, _))) = (&result, &self.configured) {
             let advice = "give the host a watchdog that nothing else uses, for example with `modprobe softdog`";
-            self.failure = Some((Instant::now(), format!("the watchdog {kind} cannot be used ({error}); {advice}")));
+            self.failure = Some((
+                Instant::now(),
+                format!("the watchdog {kind} cannot be used ({error}); {advice}"),
+            ));
         }
         result.is_ok()
     }
@@ -124,12 +131,15 @@ impl Watchdog {
     /// Arms and disarms a watchdog that is new or has failed.
     fn test(&mut self) -> io::Result<()> {
         let is_due = self.failure.as_ref().is_none_or(|(at, _)| at.elapsed() >= TESTED_AGAIN_AFTER);
-        let Some((kind, wanted)) = self.configured.clone().filter(|_| is_due && self.timeout().is_err()) else {
+        let Some((kind, wanted)) =
+            self.configured.clone().filter(|_| is_due && self.timeout().is_err())
+        else {
             return Ok(());
         };
         let (handle, timeout) = Handle::open(&kind, wanted)?;
         handle.disarm()?;
-        (self.tested, self.failure) = (Some(Saved { kind, wanted, timeout, is_armed: false }), None);
+        (self.tested, self.failure) =
+            (Some(Saved { kind, wanted, timeout, is_armed: false }), None);
         Ok(())
     }
 }
@@ -186,7 +196,9 @@ fn check_before_opening(path: &Path) -> io::Result<()> {
     let is_device = device.file_type().is_char_device();
     match fs::read_to_string(attributes + "/nowayout").as_deref().map(str::trim) {
         Ok("0") if is_device => Ok(()),
-        Ok(_) if is_device => Err(io::Error::other("it has nowayout set, and could never be stopped")),
+        Ok(_) if is_device => {
+            Err(io::Error::other("it has nowayout set, and could never be stopped"))
+        }
         _ => Err(io::Error::other("/sys/class/watchdog does not list it")),
     }
 }
@@ -194,7 +206,8 @@ fn check_before_opening(path: &Path) -> io::Result<()> {
 fn set_timeout(device: &File, wanted: Duration) -> io::Result<Duration> {
     let (mut info, mut seconds) = (Info::default(), wanted.as_secs().clamp(1, 3600) as libc::c_int);
     // SAFETY: WDIOC_GETSUPPORT writes one `watchdog_info`, whose size is that of `info`.
-    let known = unsafe { libc::ioctl(device.as_raw_fd(), opcode::read::<Info>(b'W', 0) as _, &mut info) };
+    let known =
+        unsafe { libc::ioctl(device.as_raw_fd(), opcode::read::<Info>(b'W', 0) as _, &mut info) };
     if known != 0 || info[0] & WDIOF_SETTIMEOUT == 0 || info[0] & WDIOF_MAGICCLOSE == 0 {
         return Err(io::Error::other("its driver lacks magic close, or a timeout that can be set"));
     }
@@ -222,7 +235,10 @@ mod tests {
         hardware.set_nonblocking(true).unwrap();
         let lines = || {
             let mut text = String::new();
-            hardware.incoming().map_while(Result::ok).for_each(|mut it| _ = it.read_to_string(&mut text));
+            hardware
+                .incoming()
+                .map_while(Result::ok)
+                .for_each(|mut it| _ = it.read_to_string(&mut text));
             text.replace('\n', ", ")
         };
         let mut first = Watchdog::new(None);

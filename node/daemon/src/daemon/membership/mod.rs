@@ -99,7 +99,12 @@ impl Membership {
         let tasks = Tasks(tasks);
 
         let mut listeners = JoinSet::new();
-        listeners.spawn(network::serve(listener, Arc::clone(&endpoint), tasks.clone(), failover.clone()));
+        listeners.spawn(network::serve(
+            listener,
+            Arc::clone(&endpoint),
+            tasks.clone(),
+            failover.clone(),
+        ));
         let reloads = tasks.clone();
         listeners.spawn(async move {
             while hangups.recv().await.is_some() {

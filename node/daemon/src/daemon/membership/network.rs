@@ -17,7 +17,10 @@ use crate::{
         members::{Changes, Key},
         shared::Log,
     },
-    drivers::{failover, membership::{Connection, Endpoint, LIFETIME, LONGEST_BYTES, Reply, Request, connect}},
+    drivers::{
+        failover,
+        membership::{Connection, Endpoint, LIFETIME, LONGEST_BYTES, Reply, Request, connect},
+    },
 };
 
 /// The longest first request of a connection: a join or a comparison.
@@ -27,7 +30,12 @@ const EXCHANGES: usize = 4;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves the connections that the carrier passes on. The carrier limits their number.
-pub(super) async fn serve(listener: UnixListener, endpoint: Arc<Endpoint>, tasks: Tasks, failover: Option<Arc<failover::Driver>>) {
+pub(super) async fn serve(
+    listener: UnixListener,
+    endpoint: Arc<Endpoint>,
+    tasks: Tasks,
+    failover: Option<Arc<failover::Driver>>,
+) {
     let exchanges = Arc::new(Semaphore::new(EXCHANGES));
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -37,7 +45,10 @@ pub(super) async fn serve(listener: UnixListener, endpoint: Arc<Endpoint>, tasks
         let (endpoint, tasks) = (Arc::clone(&endpoint), tasks.clone());
         let (exchanges, failover) = (Arc::clone(&exchanges), failover.clone());
         tokio::spawn(async move {
-            let answered = timeout(LIFETIME, answer(stream, &endpoint, &tasks, &exchanges, failover.as_deref()));
+            let answered = timeout(
+                LIFETIME,
+                answer(stream, &endpoint, &tasks, &exchanges, failover.as_deref()),
+            );
             if let Ok(Err(error)) = answered.await {
                 debug!(%error, "a membership connection ended");
             }
@@ -56,7 +67,9 @@ async fn answer(
     let ask = |request| async move {
         // The registry may be waiting for the disk, which must not delay a lease.
         let request = match (request, failover) {
-            (Request::Lease(version), Some(it)) => return Ok(Reply::Lease(it.grant(Key(peer), version, None).await)),
+            (Request::Lease(version), Some(it)) => {
+                return Ok(Reply::Lease(it.grant(Key(peer), version, None).await));
+            }
             (Request::Promises(list), Some(it)) => {
                 return Ok(Reply::Lease(it.grant(Key(peer), list.version, Some(list)).await));
             }
@@ -71,7 +84,8 @@ async fn answer(
     connection.send(&reply).await?;
     if matches!(reply, Reply::Different | Reply::Lease(Answer::NeedsList)) {
         // Only a member is asked for its promises.
-        let _permit = if matches!(reply, Reply::Different) { Some(exchanges.acquire().await) } else { None };
+        let _permit =
+            if matches!(reply, Reply::Different) { Some(exchanges.acquire().await) } else { None };
         let reply = ask(connection.receive(LONGEST_BYTES).await?).await?;
         connection.send(&reply).await?;
     }

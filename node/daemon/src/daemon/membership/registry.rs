@@ -326,7 +326,9 @@ impl Registry {
                     Err(why) => why,
                 }
             }
-            Request::JoinAsArbiter { secret, address: at } => match self.admit_arbiter(&secret, from, at, address) {
+            Request::JoinAsArbiter { secret, address: at } => match self
+                .admit_arbiter(&secret, from, at, address)
+            {
                 Ok(()) => return Reply::Roster(Roster::new(&self.config, &self.standing.former)),
                 Err(why) => why,
             },
@@ -427,7 +429,10 @@ impl Registry {
     fn check_token(&self, secret: &Secret, key: Key, refused: &str) -> Result<(), Problem> {
         let void = self.ledger.exclusion().map(|_| "the inviter is no longer a member");
         self.invitations.refusal(unix_ms(), secret, key).or(void).map_or(Ok(()), |why| {
-            Err(problem!(TokenRefused, "{refused}: {why}; run `lifeboat invite` on a member for a new token"))
+            Err(problem!(
+                TokenRefused,
+                "{refused}: {why}; run `lifeboat invite` on a member for a new token"
+            ))
         })
     }
 
@@ -435,7 +440,9 @@ impl Registry {
     fn operator_of(&self, secret: &Secret, refused: &str) -> Result<Option<Operator>, Problem> {
         let (operator, required) =
             (self.invitations.operator(secret), &self.ledger.local().access.trust.operator_keys);
-        if required.is_empty() || operator.as_ref().is_some_and(|it| required.contains(&Key(it.peer_id()))) {
+        if required.is_empty()
+            || operator.as_ref().is_some_and(|it| required.contains(&Key(it.peer_id())))
+        {
             return Ok(operator);
         }
         Err(problem!(
@@ -445,21 +452,33 @@ impl Registry {
     }
 
     /// The arbiter is no member. It is a shared setting.
-    fn admit_arbiter(&mut self, secret: &Secret, key: Key, address: SocketAddr, from: IpAddr) -> Result<(), Problem> {
+    fn admit_arbiter(
+        &mut self,
+        secret: &Secret,
+        key: Key,
+        address: SocketAddr,
+        from: IpAddr,
+    ) -> Result<(), Problem> {
         let refused = format!("refused the arbiter at {from}");
         self.check_token(secret, key, &refused)?;
         let failed = |why: &str| problem!(RequestRefused, "{refused}: {why}");
         if !self.has_permits {
-            return Err(failed("not all hosts are known to have release 0.3.0; see `lifeboat owners`"));
+            return Err(failed(
+                "not all hosts are known to have release 0.3.0; see `lifeboat owners`",
+            ));
         }
         let value = Arbiter { key, address }.to_string();
         let latest = self.ledger.log().latest();
         if latest.get(ARBITER).and_then(|it| it.first()?.value) == Some(&value) {
             return Ok(());
         }
-        let (operator, author) = (self.operator_of(secret, &refused)?, format!("a join token of {}", self.config.name));
+        let (operator, author) =
+            (self.operator_of(secret, &refused)?, format!("a join token of {}", self.config.name));
         let values = [(ARBITER.to_owned(), Some(value))].into();
-        let log = self.ledger.propose(author, &values, operator.as_deref()).map_err(|why| failed(&why))?;
+        let log = self
+            .ledger
+            .propose(author, &values, operator.as_deref())
+            .map_err(|why| failed(&why))?;
         let before = self.ledger.log().clone();
         let stored = self.invitations.spend(secret, key).and_then(|()| self.ledger.commit_log(log));
         stored.map_err(|error| failed(&not_stored(error).text))?;

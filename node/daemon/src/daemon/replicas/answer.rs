@@ -68,7 +68,9 @@ fn without_replicas(node: &Node, request: &StandbyRequest) -> Reply {
         StandbyRequest::Owners(OwnerRequest::Owners {}) => {
             now(Owners { older_hosts: Vec::from_iter(snapshot::older(node)), ..Owners::default() })
         }
-        StandbyRequest::Failover(FailoverRequest::Failover { always: false, .. }) => now(Failovers::default()),
+        StandbyRequest::Failover(FailoverRequest::Failover { always: false, .. }) => {
+            now(Failovers::default())
+        }
         _ => Err(Refusal::NotNow(replicas::unsupported().into())),
     }
 }
@@ -129,7 +131,9 @@ async fn serve(
                 owners::check_resolve(service, client, seen, &vm, &keep).await?.into()
             }
         },
-        StandbyRequest::Failover(request) => failover::answer(service, client, seen, request).await.into(),
+        StandbyRequest::Failover(request) => {
+            failover::answer(service, client, seen, request).await.into()
+        }
         StandbyRequest::Operations(request) => operations.answer(seen, request, key).await?,
     })
 }

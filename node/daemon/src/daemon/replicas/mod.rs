@@ -72,7 +72,11 @@ impl Standby {
             _background: service.as_ref().zip(operations.as_ref()).map(|(service, operations)| {
                 let mut tasks = service.start(&client);
                 tasks.spawn(rebalance::run(Arc::clone(service), Arc::clone(&client)));
-                tasks.spawn(failover::run(Arc::clone(service), Arc::clone(&client), Arc::clone(operations)));
+                tasks.spawn(failover::run(
+                    Arc::clone(service),
+                    Arc::clone(&client),
+                    Arc::clone(operations),
+                ));
                 tasks
             }),
             operations,

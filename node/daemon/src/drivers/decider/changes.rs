@@ -1,6 +1,9 @@
 //! All that a task can ask the event loop to change in the protocol, beside its inputs.
 
-use std::{collections::{BTreeMap, BTreeSet}, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use lifeboat_protocol::{
     Input, Instant, MoveId, Node, NodeId, VmId,

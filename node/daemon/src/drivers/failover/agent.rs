@@ -31,19 +31,31 @@ fn options(agent: &FenceAgent) -> Result<Vec<(String, String)>, String> {
     let file = fs::File::open(&agent.options).map_err(unreadable)?;
     let about = file.metadata().map_err(unreadable)?;
     if about.mode() & 0o077 != 0 || about.uid() != rustix::process::geteuid().as_raw() {
-        return Err(format!("other users have access to {path}; give it to root, and run `chmod 600` on it"));
+        return Err(format!(
+            "other users have access to {path}; give it to root, and run `chmod 600` on it"
+        ));
     }
     file.take(LONGEST_BYTES).read_to_string(&mut text).map_err(unreadable)?;
     let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate();
-    let pair = |(index, line): (usize, &str)| match line.split_once('=').map(|(it, value)| (it.trim(), value)) {
-        Some(("action" | "option", _)) => Err(format!("{path}:{}: leave the action to lifeboat", index + 1)),
+    let pair = |(index, line): (usize, &str)| match line
+        .split_once('=')
+        .map(|(it, value)| (it.trim(), value))
+    {
+        Some(("action" | "option", _)) => {
+            Err(format!("{path}:{}: leave the action to lifeboat", index + 1))
+        }
         Some((name, value)) => Ok((name.to_owned(), value.trim().to_owned())),
         None => Err(format!("{path}:{}: write name=value", index + 1)),
     };
     lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).map(pair).collect()
 }
 
-async fn run(agent: &FenceAgent, host: &str, action: &str, expected: &[i32]) -> Result<i32, String> {
+async fn run(
+    agent: &FenceAgent,
+    host: &str,
+    action: &str,
+    expected: &[i32],
+) -> Result<i32, String> {
     let options = options(agent)?;
     let input = String::from_iter(options.iter().map(|(name, value)| format!("{name}={value}\n")));
     let input = format!("nodename={host}\n{input}action={action}\n");
@@ -68,9 +80,13 @@ async fn run(agent: &FenceAgent, host: &str, action: &str, expected: &[i32]) -> 
     let output = output.map_err(|error| format!("cannot run {program}: {error}"))?;
     output.status.code().filter(|it| expected.contains(it)).ok_or_else(|| {
         let stderr = String::from_utf8_lossy(&output.stderr);
-        let mut said = stderr.lines().rfind(|it| !it.trim().is_empty()).unwrap_or_default().to_owned();
-        let is_secret = |name: &str| ["pass", "secret", "token", "key"].iter().any(|it| name.contains(it));
-        for (_, value) in options.iter().filter(|(name, value)| is_secret(name) && !value.is_empty()) {
+        let mut said =
+            stderr.lines().rfind(|it| !it.trim().is_empty()).unwrap_or_default().to_owned();
+        let is_secret =
+            |name: &str| ["pass", "secret", "token", "key"].iter().any(|it| name.contains(it));
+        for (_, value) in
+            options.iter().filter(|(name, value)| is_secret(name) && !value.is_empty())
+        {
             said = said.replace(value, "***");
         }
         let said = String::from_iter(said.chars().take(SHOWN_CHARS));
@@ -96,7 +112,8 @@ mod tests {
     async fn only_the_documented_exit_codes_count() {
         let directory = tempfile::tempdir().unwrap();
         let exits = |code: u8| {
-            let script = format!("x=; trap '[ $nodename$action = a2status ] && exit {code}; exit 1' EXIT");
+            let script =
+                format!("x=; trap '[ $nodename$action = a2status ] && exit {code}; exit 1' EXIT");
             agent(&directory, &format!("\u{feff}# a comment\r\n\r\n{script}\r\n"), 0o600)
         };
         assert_eq!(is_on(&exits(0), "a2").await, Ok(true));

@@ -61,9 +61,15 @@ impl Driver {
         }
     }
 
-    async fn ask(&self, setup: &Setup, arbiter: Arbiter, inquiry: Inquiry) -> Result<Finding, String> {
+    async fn ask(
+        &self,
+        setup: &Setup,
+        arbiter: Arbiter,
+        inquiry: Inquiry,
+    ) -> Result<Finding, String> {
         let contact = Contact { key: arbiter.key, addresses: vec![arbiter.address] };
-        let request = Request::Inquiry { inquiry, roster: Roster::new(&setup.config, &setup.former) };
+        let request =
+            Request::Inquiry { inquiry, roster: Roster::new(&setup.config, &setup.former) };
         match connect(&self.endpoint, &contact).await?.call(&request).await {
             Ok(Reply::Finding(finding)) => Ok(finding),
             Ok(Reply::Refused(why)) => Err(why),

@@ -26,7 +26,8 @@ pub(super) struct Switched {
 async fn has_kernel(host: &NodeConfig) -> bool {
     let answers = host.addresses.iter().map(async |address| {
         let connected = timeout(KERNEL_ANSWERS_WITHIN, TcpStream::connect(address)).await;
-        connected.is_ok_and(|it| it.err().is_none_or(|it| it.kind() == ErrorKind::ConnectionRefused))
+        connected
+            .is_ok_and(|it| it.err().is_none_or(|it| it.kind() == ErrorKind::ConnectionRefused))
     });
     host.addresses.is_empty() || join_all(answers).await.contains(&true)
 }
@@ -53,7 +54,9 @@ impl Driver {
             if !lock(&self.fencing.off).contains(host) {
                 agent::power_off(agent, host).await?;
                 lock(&self.fencing.off).insert(host.to_owned());
-                let text = format!("powered off the unreachable host {host}, so that {asker} can recover its VMs");
+                let text = format!(
+                    "powered off the unreachable host {host}, so that {asker} can recover its VMs"
+                );
                 self.notify(NoticeKind::Member, None, text);
             }
         }
@@ -70,13 +73,20 @@ impl Driver {
         let tests = setup.failover.fences.iter().map(async |(host, agent)| {
             let why = match setup.config.node(host) {
                 None => "there is no such host".to_owned(),
-                Some(it) if it.site != *site || host == me => "a host fences only the others of its site".into(),
+                Some(it) if it.site != *site || host == me => {
+                    "a host fences only the others of its site".into()
+                }
                 Some(_) => match agent::is_on(agent, host).await {
-                    Ok(false) if reachable.contains(host) => "it reports that running host as off".into(),
+                    Ok(false) if reachable.contains(host) => {
+                        "it reports that running host as off".into()
+                    }
                     result => result.err()?,
                 },
             };
-            Some(problem!(FenceFailed, "the fence agent of {me} for {host} does not work: {why}; check its [[fence]] entry"))
+            Some(problem!(
+                FenceFailed,
+                "the fence agent of {me} for {host} does not work: {why}; check its [[fence]] entry"
+            ))
         });
         join_all(tests).await.into_iter().flatten().collect()
     }

@@ -31,15 +31,22 @@ fn path(config: &Config) -> PathBuf {
 
 /// Losing them is safe: a host that is unknown cannot be excused.
 pub(super) fn stored(config: &Config) -> Grantor {
-    lifeboat_store::read::<Grants>(&path(config)).ok().flatten().map(|it| it.grantor).unwrap_or_default()
+    lifeboat_store::read::<Grants>(&path(config))
+        .ok()
+        .flatten()
+        .map(|it| it.grantor)
+        .unwrap_or_default()
 }
 
 impl Driver {
     pub(crate) async fn grant(&self, from: Key, version: Version, list: Option<List>) -> Answer {
         let config = self.setup().config;
-        let Some(host) = config.other_nodes().find(|it| it.peer == from.0) else { return Answer::Refused };
+        let Some(host) = config.other_nodes().find(|it| it.peer == from.0) else {
+            return Answer::Refused;
+        };
         let _turn = self.granting.lock().await;
-        let (answer, grantor) = self.decider.renew_lease(NodeId::of(&host.name), version, list).await;
+        let (answer, grantor) =
+            self.decider.renew_lease(NodeId::of(&host.name), version, list).await;
         match lifeboat_store::write_volatile(&path(&config), &Grants { grantor }, PRIVATE) {
             Ok(()) => answer,
             Err(error) => {

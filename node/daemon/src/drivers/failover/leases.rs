@@ -34,7 +34,8 @@ fn orders(Setup { config, failover, .. }: &Setup, wishes: Wishes) -> Orders {
     let takers = config.nodes.iter().filter(|it| wishes.takers.contains(&NodeId::of(&it.name)));
     let takers = takers.map(|it| (NodeId::of(&it.name), Key(it.peer), it.addresses.clone()));
     let arbiter = failover.arbiter.map(|it| (arbiter_id(it.key), it.key, vec![it.address]));
-    let contacts = takers.chain(arbiter).map(|(id, key, addresses)| (id, Contact { key, addresses }));
+    let contacts =
+        takers.chain(arbiter).map(|(id, key, addresses)| (id, Contact { key, addresses }));
     Orders { contacts: contacts.collect(), wishes, watchdog: failover.watchdog.clone() }
 }
 
@@ -57,7 +58,9 @@ impl Driver {
             };
             let now = self.decider.read(names).await;
             for (vm, name) in now.difference(&would_stop) {
-                let text = format!("report only: {name} would have been stopped now, because its lease has ended");
+                let text = format!(
+                    "report only: {name} would have been stopped now, because its lease has ended"
+                );
                 self.notify(NoticeKind::Vm, Some(*vm), text);
             }
             would_stop = now;
@@ -110,6 +113,9 @@ impl Driver {
                  its link to the arbiter or to the other site"
             )
         };
-        self.show(Topic::Lease, Some(self.decider.read(unleased).await).filter(|it| *it > 0).map(lost));
+        self.show(
+            Topic::Lease,
+            Some(self.decider.read(unleased).await).filter(|it| *it > 0).map(lost),
+        );
     }
 }

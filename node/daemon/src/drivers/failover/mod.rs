@@ -65,7 +65,8 @@ impl Driver {
         node.set_failover(failover.settings.clone());
         node.restore_grants(grants::stored(config));
         node.set_lease_report(super::clock::now(), leases::stored(config)?, false);
-        let setup = Setup { config: Arc::clone(config), failover: Arc::new(failover), former: Vec::new() };
+        let setup =
+            Setup { config: Arc::clone(config), failover: Arc::new(failover), former: Vec::new() };
         Ok(Arc::new(Self {
             decider,
             endpoint: Endpoint::new(NodeIdentity::load(&config.key_file)?.keypair().clone())?,
@@ -83,7 +84,8 @@ impl Driver {
     }
 
     pub(crate) fn configure(&self, config: &Arc<Config>, failover: Failover) {
-        self.setup.send_modify(|it| (it.config, it.failover) = (Arc::clone(config), Arc::new(failover)));
+        self.setup
+            .send_modify(|it| (it.config, it.failover) = (Arc::clone(config), Arc::new(failover)));
     }
 
     pub(crate) fn set_former(&self, former: Vec<Member>) {
@@ -101,7 +103,12 @@ impl Driver {
     }
 
     /// An event about a VM also reaches the event hook, if it is a failure or an alarm.
-    pub(crate) fn notify(&self, kind: NoticeKind, vm: Option<lifeboat_protocol::VmId>, text: impl Into<String>) {
+    pub(crate) fn notify(
+        &self,
+        kind: NoticeKind,
+        vm: Option<lifeboat_protocol::VmId>,
+        text: impl Into<String>,
+    ) {
         // Nobody listens once the daemon is stopping.
         let _ = self.notices.send(Notice { kind, vm, evacuation: None, text: text.into() });
     }
@@ -112,7 +119,9 @@ impl Driver {
             return drop(lock(&self.problems).remove(&topic));
         };
         // Each blocked VM has an event of its own.
-        if lock(&self.problems).insert(topic.clone(), problem.clone()).is_none() && topic != Topic::Blocked {
+        if lock(&self.problems).insert(topic.clone(), problem.clone()).is_none()
+            && topic != Topic::Blocked
+        {
             self.notify(NoticeKind::Failed, None, problem);
         }
     }
@@ -123,6 +132,8 @@ impl Driver {
 
     /// Why this host can make no promise.
     pub(crate) fn obstacle(&self) -> Option<String> {
-        lock(&self.obstacle).clone().unwrap_or_else(|| Some("its watchdog has not been tested yet".into()))
+        lock(&self.obstacle)
+            .clone()
+            .unwrap_or_else(|| Some("its watchdog has not been tested yet".into()))
     }
 }

@@ -48,8 +48,14 @@ pub enum Request {
     Lease(Version),
     Promises(List),
     /// To the arbiter.
-    Inquiry { inquiry: Inquiry, roster: Roster },
-    JoinAsArbiter { secret: Secret, address: SocketAddr },
+    Inquiry {
+        inquiry: Inquiry,
+        roster: Roster,
+    },
+    JoinAsArbiter {
+        secret: Secret,
+        address: SocketAddr,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -216,7 +216,10 @@ impl Service {
     }
 
     /// Sets the response to [`Request::Failover`]. Only the first call counts.
-    pub(crate) fn report_failover_with(&self, report: impl Fn(bool) -> BoxFuture<'static, Value> + Send + Sync + 'static) {
+    pub(crate) fn report_failover_with(
+        &self,
+        report: impl Fn(bool) -> BoxFuture<'static, Value> + Send + Sync + 'static,
+    ) {
         self.failover_report.get_or_init(|| Box::new(report));
     }
 

@@ -123,7 +123,9 @@ impl Service {
             Request::TakeOverUnattended { order, kept } => {
                 json!(self.take_over_unattended(order, kept.map(|it| *it)).await?)
             }
-            Request::Fence { host } => json!(self.failover.fence(&from, &host).await.map_err(RequestError::failed)?),
+            Request::Fence { host } => {
+                json!(self.failover.fence(&from, &host).await.map_err(RequestError::failed)?)
+            }
             Request::Failover { tests_agents } => json!(self.failover_report(tests_agents).await),
             Request::MayRecover { .. } => json!(()),
             Request::GiveUp(order) => json!(self.give_up(order, u64::MAX).await?),

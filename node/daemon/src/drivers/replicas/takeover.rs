@@ -64,7 +64,9 @@ enum Boot {
 #[derive(Clone, Copy)]
 enum Basis {
     /// An operator's word. `at_ms`: the chosen recovery point.
-    Confirmed { at_ms: Option<u64> },
+    Confirmed {
+        at_ms: Option<u64>,
+    },
     Evidence,
 }
 
@@ -108,7 +110,12 @@ impl Service {
         self.take(order, kept, Basis::Evidence).await
     }
 
-    async fn take(&self, order: RecoveryOrder, kept: Option<Definition>, basis: Basis) -> Result<Recovered, RequestError> {
+    async fn take(
+        &self,
+        order: RecoveryOrder,
+        kept: Option<Definition>,
+        basis: Basis,
+    ) -> Result<Recovered, RequestError> {
         let vm = order.vm;
         let _turn = Turn::take(&self.taking_over, vm)?;
         let prospect =
@@ -147,7 +154,9 @@ impl Service {
                 if order.lost.is_empty() {
                     let order = order.clone();
                     self.decider
-                        .until(READY_WITHIN, move |node, now| node.check_recovery(now, &order).is_ok())
+                        .until(READY_WITHIN, move |node, now| {
+                            node.check_recovery(now, &order).is_ok()
+                        })
                         .await;
                 }
                 self.decider.recover(order).await
@@ -183,17 +192,28 @@ impl Service {
     }
 
     /// Returns the age of the data. A refusal is final, so that the operation ends and the next one has a new plan.
-    async fn await_evidence(&self, vm: VmId, kept: &Option<Definition>) -> Result<Option<u64>, RequestError> {
-        let age_ms = self.driver().check_recovery(convert::hypervisor_id(vm), kept.clone()).await?.data_age_ms;
+    async fn await_evidence(
+        &self,
+        vm: VmId,
+        kept: &Option<Definition>,
+    ) -> Result<Option<u64>, RequestError> {
+        let age_ms = self
+            .driver()
+            .check_recovery(convert::hypervisor_id(vm), kept.clone())
+            .await?
+            .data_age_ms;
         self.decider.intend_failover(vm, age_ms.map(Duration::from_millis)).await;
-        let is_ready = move |node: &Node, now| matches!(node.failover_stage(now, vm), Some(Stage::Ready(_)));
+        let is_ready =
+            move |node: &Node, now| matches!(node.failover_stage(now, vm), Some(Stage::Ready(_)));
         if self.decider.until(EVIDENCE_WITHIN, is_ready).await {
             return Ok(age_ms);
         }
-        Err(RequestError::failed(match self.decider.read(move |node, now| node.failover_stage(now, vm)).await {
-            Some(Stage::Lost(Some(why))) => format!("it is not recovered unattended: {why}"),
-            _ => "its host is no longer known to be lost".to_owned(),
-        }))
+        Err(RequestError::failed(
+            match self.decider.read(move |node, now| node.failover_stage(now, vm)).await {
+                Some(Stage::Lost(Some(why))) => format!("it is not recovered unattended: {why}"),
+                _ => "its host is no longer known to be lost".to_owned(),
+            },
+        ))
     }
 
     /// The Unix time of the data that a recovery would boot.

@@ -25,11 +25,17 @@ pub(super) struct Fences {
 
 impl Fences {
     /// Returns `None` unless a host is being fenced. An error says why that fails.
-    pub(super) async fn review(&mut self, service: &Arc<Service>, client: &Arc<Client>) -> Option<Result<(), String>> {
+    pub(super) async fn review(
+        &mut self,
+        service: &Arc<Service>,
+        client: &Arc<Client>,
+    ) -> Option<Result<(), String>> {
         let wanted = |node: &Node, now| {
             let name = |host| node.directory().name(host);
             let hosts = node.hosts_to_fence(now).into_iter();
-            BTreeMap::from_iter(hosts.map(|(host, by)| (name(host), Vec::from_iter(by.into_iter().map(name)))))
+            BTreeMap::from_iter(
+                hosts.map(|(host, by)| (name(host), Vec::from_iter(by.into_iter().map(name)))),
+            )
         };
         let wanted = service.decider().read(wanted).await;
         for (host, task) in Vec::from_iter(self.asking.extract_if(.., |_, it| it.is_finished())) {
@@ -42,21 +48,33 @@ impl Fences {
         let is_fencing = !wanted.is_empty();
         for (host, by) in wanted {
             if self.failures.get(&host).is_none_or(|(at, _)| at.elapsed() >= RETRIED_AFTER) {
-                let (service, client, name) = (Arc::clone(service), Arc::clone(client), host.clone());
+                let (service, client, name) =
+                    (Arc::clone(service), Arc::clone(client), host.clone());
                 let work = async move { fence(&service, &client, name, by).await };
                 self.asking.entry(host).or_insert_with(|| tokio::spawn(work));
             }
         }
-        let failure = self.failures.iter().next().map(|(host, (_, why))| format!("{host} is not fenced: {why}"));
+        let failure = self
+            .failures
+            .iter()
+            .next()
+            .map(|(host, (_, why))| format!("{host} is not fenced: {why}"));
         is_fencing.then(|| failure.map_or(Ok(()), Err))
     }
 }
 
-async fn fence(service: &Service, client: &Client, host: String, by: Vec<String>) -> Result<(), String> {
+async fn fence(
+    service: &Service,
+    client: &Client,
+    host: String,
+    by: Vec<String>,
+) -> Result<(), String> {
     let (id, mut failures) = (lifeboat_protocol::NodeId::of(&host), Vec::new());
     for neighbour in by {
         let asked_at = clock::now();
-        match ask::<u64>(client, &neighbour, Request::Fence { host: host.clone() }, WORK_WITHIN).await {
+        match ask::<u64>(client, &neighbour, Request::Fence { host: host.clone() }, WORK_WITHIN)
+            .await
+        {
             Ok(after_ms) => {
                 let off_at = clock::now().min(asked_at + Duration::from_millis(after_ms));
                 service.decider().fenced(id, Some(off_at)).await;

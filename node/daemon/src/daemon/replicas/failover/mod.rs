@@ -21,8 +21,8 @@ use lifeboat_protocol::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-pub(super) use self::status::answer;
 use self::fences::Fences;
+pub(super) use self::status::answer;
 use super::{
     operations::Operations,
     recover::{self, Takers},
@@ -87,7 +87,15 @@ pub(super) async fn run(service: Arc<Service>, client: Arc<Client>, operations: 
             json!(status::own_report(&service, &known, tests_agents).await)
         })
     });
-    let mut watch = Watch { service, client, operations, losses, fences, planned_at: None, unarmed_since: None };
+    let mut watch = Watch {
+        service,
+        client,
+        operations,
+        losses,
+        fences,
+        planned_at: None,
+        unarmed_since: None,
+    };
     loop {
         let is_calm = watch.review().await;
         watch.service.failover().until(|it| !it.settings.vms.is_empty()).await;
@@ -98,7 +106,10 @@ pub(super) async fn run(service: Arc<Service>, client: Arc<Client>, operations: 
 /// Whether its recovery is worth a plan.
 fn is_due(view: &View) -> bool {
     use Obstacle::{Alive, Paused, Removed};
-    !matches!(view.stage, None | Some(Stage::Watching(_) | Stage::Lost(Some(Paused | Alive(_) | Removed(_)))))
+    !matches!(
+        view.stage,
+        None | Some(Stage::Watching(_) | Stage::Lost(Some(Paused | Alive(_) | Removed(_))))
+    )
 }
 
 impl Watch {
@@ -108,7 +119,9 @@ impl Watch {
         let due = BTreeSet::from_iter(views.iter().filter(|it| is_due(it)).map(|it| it.vm));
         lock(&self.losses).retain(|vm, _| due.contains(vm));
         let is_new = due.iter().any(|vm| !lock(&self.losses).contains_key(vm));
-        if is_new || !due.is_empty() && self.planned_at.is_none_or(|at| at.elapsed() >= PLANNED_EVERY) {
+        if is_new
+            || !due.is_empty() && self.planned_at.is_none_or(|at| at.elapsed() >= PLANNED_EVERY)
+        {
             self.declare_intents(&views, &due).await;
             self.planned_at = Some(Instant::now());
         }
@@ -147,9 +160,13 @@ impl Watch {
     async fn act(&self, views: &[View]) {
         let (driver, me) = (self.service.failover(), NodeId::of(&self.client.config().name));
         let setup = driver.setup();
-        let name = |host: NodeId| setup.config.nodes.iter().map(|it| &it.name).find(|it| NodeId::of(it) == host);
-        let acts = |it: &&View| setup.failover.settings.vms.get(&it.vm).is_some_and(|it| !it.reports_only);
-        let hosts = BTreeSet::from_iter(views.iter().filter(|it| is_due(it)).flat_map(|it| &it.takers));
+        let name = |host: NodeId| {
+            setup.config.nodes.iter().map(|it| &it.name).find(|it| NodeId::of(it) == host)
+        };
+        let acts =
+            |it: &&View| setup.failover.settings.vms.get(&it.vm).is_some_and(|it| !it.reports_only);
+        let hosts =
+            BTreeSet::from_iter(views.iter().filter(|it| is_due(it)).flat_map(|it| &it.takers));
         let (mut starts, mut reasons) = (BTreeSet::new(), BTreeSet::new());
         for view in views {
             let mut losses = lock(&self.losses);
@@ -158,10 +175,17 @@ impl Watch {
                 lost.ready_since = None;
                 continue;
             };
-            let earlier = hosts.iter().filter(|it| !evidence.contains_key(it) && name(***it) < name(me));
-            let is_turn = lost.ready_since.get_or_insert_with(Instant::now).elapsed() >= TURN * earlier.count() as u32;
+            let earlier =
+                hosts.iter().filter(|it| !evidence.contains_key(it) && name(***it) < name(me));
+            let is_turn = lost.ready_since.get_or_insert_with(Instant::now).elapsed()
+                >= TURN * earlier.count() as u32;
             let is_rested = lost.attempted_at.is_none_or(|at| at.elapsed() >= RETRIED_AFTER);
-            if acts(&view) && is_turn && is_rested && lost.attempts < ATTEMPTS && lost.refusal.is_none() {
+            if acts(&view)
+                && is_turn
+                && is_rested
+                && lost.attempts < ATTEMPTS
+                && lost.refusal.is_none()
+            {
                 lost.attempted_at = Some(Instant::now());
                 starts.insert(view.vm);
                 let reason = |(host, it): (&NodeId, &lifeboat_protocol::failover::Evidence)| {
@@ -177,9 +201,17 @@ impl Watch {
         let is_lost = |it: &&View| seen.silent().any(|host| Some(NodeId::of(host)) == it.owner);
         let takers = takers(&seen, views.iter().filter(acts).filter(is_lost));
         let reasons = Vec::from_iter(reasons).join("; ");
-        let announce = || driver.notify(NoticeKind::Member, None, format!("failover begins: {reasons}"));
+        let announce =
+            || driver.notify(NoticeKind::Member, None, format!("failover begins: {reasons}"));
         let decider = self.service.decider();
-        let begun = recover::start_unattended(&self.operations, &self.client, decider, &seen, &takers, announce);
+        let begun = recover::start_unattended(
+            &self.operations,
+            &self.client,
+            decider,
+            &seen,
+            &takers,
+            announce,
+        );
         let begun = begun.await.unwrap_or_default();
         for (vm, lost) in lock(&self.losses).iter_mut().filter(|(vm, _)| starts.contains(vm)) {
             match begun.contains(&convert::hypervisor_id(*vm)) {
@@ -191,20 +223,30 @@ impl Watch {
 
     /// Keeps the problems of `status` true, and logs each new state of a lost VM.
     async fn report(&mut self) {
-        let (driver, vms) = (self.service.failover(), status::own_vms(&self.service, &self.losses).await);
+        let (driver, vms) =
+            (self.service.failover(), status::own_vms(&self.service, &self.losses).await);
         let ready = |node: &Node, now| node.failover_views(now);
         let views = self.service.decider().read(ready).await;
         for (vm, it) in &vms {
-            let is_ready = views.iter().any(|it| it.vm == *vm && matches!(it.stage, Some(Stage::Ready(_))));
+            let is_ready =
+                views.iter().any(|it| it.vm == *vm && matches!(it.stage, Some(Stage::Ready(_))));
             let (name, host) = (legible::name(&it.name), it.host.as_deref().unwrap_or("its host"));
             let event = match (&it.problem, it.report_only) {
-                (Some(why), false) if it.state == State::Blocked => (NoticeKind::Alarm, why.about(name).into()),
-                (Some(why), true) if it.state == State::Blocked => {
-                    (NoticeKind::Vm, format!("report only: {name} would have waited for an operator: {}", why.text))
+                (Some(why), false) if it.state == State::Blocked => {
+                    (NoticeKind::Alarm, why.about(name).into())
                 }
+                (Some(why), true) if it.state == State::Blocked => (
+                    NoticeKind::Vm,
+                    format!("report only: {name} would have waited for an operator: {}", why.text),
+                ),
                 (_, true) if is_ready => {
                     let fenced = if it.fence_only { "fenced, " } else { "" };
-                    (NoticeKind::Vm, format!("report only: {host} would have been {fenced}declared lost, and {name} recovered here"))
+                    (
+                        NoticeKind::Vm,
+                        format!(
+                            "report only: {host} would have been {fenced}declared lost, and {name} recovered here"
+                        ),
+                    )
                 }
                 _ => continue,
             };
@@ -213,23 +255,31 @@ impl Watch {
             }
         }
         let first = |state: State| {
-            let mut all = vms.iter().map(|(_, it)| it).filter(|it| it.state == state && !it.report_only);
+            let mut all =
+                vms.iter().map(|(_, it)| it).filter(|it| it.state == state && !it.report_only);
             let (first, more) = (all.next()?, all.count());
             let more = if more > 0 { format!(" and {more} more VMs") } else { String::new() };
             Some(first.problem.as_ref()?.about(format_args!("{}{more}", first.name)))
         };
         driver.show(Topic::Blocked, first(State::Blocked));
         let unarmed = first(State::Unarmed);
-        self.unarmed_since = unarmed.as_ref().map(|_| self.unarmed_since.unwrap_or_else(Instant::now));
+        self.unarmed_since =
+            unarmed.as_ref().map(|_| self.unarmed_since.unwrap_or_else(Instant::now));
         // Each change of owner or of the replica's host disarms it for a moment.
-        let is_lasting = self.unarmed_since.is_some_and(|at| at.elapsed() >= driver.setup().failover.settings.lease);
+        let is_lasting = self
+            .unarmed_since
+            .is_some_and(|at| at.elapsed() >= driver.setup().failover.settings.lease);
         driver.show(Topic::Unarmed, unarmed.filter(|_| is_lasting));
     }
 }
 
 fn takers<'a>(seen: &Snapshot, views: impl Iterator<Item = &'a View>) -> Takers {
     let names = |it: &View| {
-        seen.hosts.iter().filter(|host| it.takers.contains(&host.id)).map(|host| host.name.clone()).collect()
+        seen.hosts
+            .iter()
+            .filter(|host| it.takers.contains(&host.id))
+            .map(|host| host.name.clone())
+            .collect()
     };
     views.map(|it| (convert::hypervisor_id(it.vm), names(it))).collect()
 }

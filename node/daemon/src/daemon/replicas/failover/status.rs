@@ -40,7 +40,9 @@ fn describe(node: &Node, vm: VmId, choice: &OptIn) -> FailoverVm {
     let view = node.owner_view(vm);
     let (state, problem) = match node.failover_settings().is_paused {
         true => (State::Paused, None),
-        false => unarmed("no reachable host could recover it; check its replica with `lifeboat replicas`"),
+        false => unarmed(
+            "no reachable host could recover it; check its replica with `lifeboat replicas`",
+        ),
     };
     FailoverVm {
         id: vm.to_string(),
@@ -56,24 +58,44 @@ fn describe(node: &Node, vm: VmId, choice: &OptIn) -> FailoverVm {
 }
 
 /// `age_ms`: that of the replica here, if there is one.
-fn judge(vm: &FailoverVm, stage: Stage, lost: Option<&Lost>, age_ms: Option<Option<u64>>) -> (State, Option<Problem>) {
-    let waits = |why: &dyn std::fmt::Display| (State::Blocked, Some(blocked(vm.host.as_deref().unwrap_or("HOST"), why)));
+fn judge(
+    vm: &FailoverVm,
+    stage: Stage,
+    lost: Option<&Lost>,
+    age_ms: Option<Option<u64>>,
+) -> (State, Option<Problem>) {
+    let waits = |why: &dyn std::fmt::Display| {
+        (State::Blocked, Some(blocked(vm.host.as_deref().unwrap_or("HOST"), why)))
+    };
     let works = |why: Option<String>| (State::Recovering, why.map(Problem::other));
-    let (refusal, fencing) = lost.map(|it| (it.refusal.as_ref(), it.fencing.as_ref())).unwrap_or_default();
+    let (refusal, fencing) =
+        lost.map(|it| (it.refusal.as_ref(), it.fencing.as_ref())).unwrap_or_default();
     match (stage, age_ms) {
-        (Stage::Watching(Some(Obstacle::Paused)) | Stage::Lost(Some(Obstacle::Paused)), _) => (State::Paused, None),
-        (Stage::Watching(Some(why)) | Stage::Lost(Some(why @ Obstacle::Alive(_))), _) => unarmed(why),
-        (Stage::Watching(None), Some(None)) => unarmed("its replica has no recovery point yet; wait for the first copy"),
-        (Stage::Watching(None), Some(Some(age_ms))) if age_ms / 1000 > vm.max_data_loss_s => unarmed(format_args!(
-            "its replica is {} s old, which is over its limit; see `lifeboat replicas`",
-            age_ms / 1000
-        )),
+        (Stage::Watching(Some(Obstacle::Paused)) | Stage::Lost(Some(Obstacle::Paused)), _) => {
+            (State::Paused, None)
+        }
+        (Stage::Watching(Some(why)) | Stage::Lost(Some(why @ Obstacle::Alive(_))), _) => {
+            unarmed(why)
+        }
+        (Stage::Watching(None), Some(None)) => {
+            unarmed("its replica has no recovery point yet; wait for the first copy")
+        }
+        (Stage::Watching(None), Some(Some(age_ms))) if age_ms / 1000 > vm.max_data_loss_s => {
+            unarmed(format_args!(
+                "its replica is {} s old, which is over its limit; see `lifeboat replicas`",
+                age_ms / 1000
+            ))
+        }
         (Stage::Watching(None), _) if vm.report_only => (State::Reporting, None),
         (Stage::Watching(None), _) => (State::Armed, None),
         _ if let Some(why) = refusal => waits(why),
-        _ if lost.is_some_and(|it| it.attempts >= ATTEMPTS) => waits(&"its recovery has failed several times"),
+        _ if lost.is_some_and(|it| it.attempts >= ATTEMPTS) => {
+            waits(&"its recovery has failed several times")
+        }
         (Stage::Lost(Some(why @ Obstacle::Waiting(_))), _) => works(Some(why.to_string())),
-        (Stage::Lost(Some(why)), _) if let Some(Err(failure)) = fencing => waits(&format_args!("{why}; {failure}")),
+        (Stage::Lost(Some(why)), _) if let Some(Err(failure)) = fencing => {
+            waits(&format_args!("{why}; {failure}"))
+        }
         (Stage::Lost(Some(_)), _) if fencing.is_some() => works(None),
         (Stage::Lost(Some(why)), _) => waits(&why),
         _ => works(None),
@@ -84,7 +106,8 @@ fn judge(vm: &FailoverVm, stage: Stage, lost: Option<&Lost>, age_ms: Option<Opti
 pub(super) async fn own_vms(service: &Service, losses: &Losses) -> Vec<(VmId, FailoverVm)> {
     let list = |node: &Node, now| {
         let views = node.failover_views(now).into_iter();
-        let own = views.filter(|it| it.stage.is_some() || it.takers.is_empty() && it.owner == Some(node.id()));
+        let own = views
+            .filter(|it| it.stage.is_some() || it.takers.is_empty() && it.owner == Some(node.id()));
         Vec::from_iter(own.map(|it| {
             let mut vm = describe(node, it.vm, &node.failover_settings().vms[&it.vm]);
             vm.to = it.stage.as_ref().map(|_| node.directory().name(node.id()));
@@ -92,8 +115,13 @@ pub(super) async fn own_vms(service: &Service, losses: &Losses) -> Vec<(VmId, Fa
         }))
     };
     let all = service.decider().read(list).await;
-    let replicas = if all.is_empty() { Vec::new() } else { service.driver().replicas().await.unwrap_or_default() };
-    let ages = BTreeMap::from_iter(replicas.into_iter().map(|it| (convert::vm_id(it.vm), it.age_ms)));
+    let replicas = if all.is_empty() {
+        Vec::new()
+    } else {
+        service.driver().replicas().await.unwrap_or_default()
+    };
+    let ages =
+        BTreeMap::from_iter(replicas.into_iter().map(|it| (convert::vm_id(it.vm), it.age_ms)));
     let losses = lock(losses);
     let judged = all.into_iter().map(|(id, mut vm, stage)| {
         if let Some(stage) = stage {
@@ -111,11 +139,15 @@ pub(super) async fn own_report(service: &Service, losses: &Losses, tests_agents:
     problems.retain(|topic, _| !matches!(topic, Topic::Unarmed | Topic::Blocked | Topic::Guard));
     let (mut problems, obstacle) = (Vec::from_iter(problems.into_values()), driver.obstacle());
     let unavailable = obstacle.as_ref().filter(|_| setup.failover.arbiter.is_some());
-    problems.extend(unavailable.map(|why| problem!(WatchdogUnavailable, "{name} cannot hold leases: {why}")));
+    problems.extend(
+        unavailable.map(|why| problem!(WatchdogUnavailable, "{name} cannot hold leases: {why}")),
+    );
     if tests_agents {
         problems.extend(driver.test_agents(&service.reachable()).await);
     }
-    let leased = |node: &Node, _| Vec::from_iter(node.lease_report().promises.iter().map(|it| it.vm.to_string()));
+    let leased = |node: &Node, _| {
+        Vec::from_iter(node.lease_report().promises.iter().map(|it| it.vm.to_string()))
+    };
     let mut leased_vms = service.decider().read(leased).await;
     leased_vms.dedup();
     let watchdog = obstacle.is_none().then(|| setup.failover.watchdog.to_string());
@@ -145,8 +177,11 @@ pub(in super::super) async fn answer(
         return all;
     }
     let within = if tests_agents { WORK_WITHIN } else { LISTED_WITHIN };
-    let reports = seen.reachable().map(|it| ask::<Report>(client, &it.name, Request::Failover { tests_agents }, within));
-    let (hosts, vms): (Vec<_>, Vec<_>) = join_all(reports).await.into_iter().flatten().map(|it| (it.host, it.vms)).unzip();
+    let reports = seen
+        .reachable()
+        .map(|it| ask::<Report>(client, &it.name, Request::Failover { tests_agents }, within));
+    let (hosts, vms): (Vec<_>, Vec<_>) =
+        join_all(reports).await.into_iter().flatten().map(|it| (it.host, it.vms)).unzip();
     let names = seen.hosts.iter().map(|it| it.name.clone());
     all.unreachable = names.filter(|name| hosts.iter().all(|it| it.name != *name)).collect();
     let mut best = BTreeMap::<String, FailoverVm>::new();
@@ -157,14 +192,22 @@ pub(in super::super) async fn answer(
     }
     for vm in &mut all.vms {
         // A host that has yet to learn of a change reports on the earlier choice.
-        let is_current = |it: &FailoverVm| (it.fence_only, it.report_only) == (vm.fence_only, vm.report_only);
+        let is_current =
+            |it: &FailoverVm| (it.fence_only, it.report_only) == (vm.fence_only, vm.report_only);
         if let Some(it) = best.remove(&vm.id).filter(|it| !all.paused && is_current(it)) {
             (vm.state, vm.problem, vm.to) = (it.state, it.problem, it.to);
         }
         let site = vm.host.as_ref().and_then(|it| seen.host(it)).map(|it| &it.site);
-        let can_fence = |it: &FailoverHost| Some(&it.site) == site && vm.host.iter().any(|host| it.fences.contains(host));
-        if vm.fence_only && matches!(vm.state, State::Armed | State::Reporting) && !hosts.iter().any(can_fence) {
-            (vm.state, vm.problem) = unarmed("no host of its site has a fence agent for its host; add a [[fence]] entry");
+        let can_fence = |it: &FailoverHost| {
+            Some(&it.site) == site && vm.host.iter().any(|host| it.fences.contains(host))
+        };
+        if vm.fence_only
+            && matches!(vm.state, State::Armed | State::Reporting)
+            && !hosts.iter().any(can_fence)
+        {
+            (vm.state, vm.problem) = unarmed(
+                "no host of its site has a fence agent for its host; add a [[fence]] entry",
+            );
         }
     }
     all.vms.sort_by(|one, other| one.name.cmp(&other.name));

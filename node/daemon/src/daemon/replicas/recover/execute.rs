@@ -406,7 +406,8 @@ impl Run<'_> {
         let orders = Orders { entry, step, confirmed: &confirmed, inputs: &self.inputs };
         // A stored signature is for the age at the time of the plan.
         let is_fixed = self.operation.key().is_none() && !self.signatures.is_empty();
-        let take_over = orders.take_over(if is_fixed { 0 } else { self.operation.age_ms() }, self.is_unattended);
+        let take_over = orders
+            .take_over(if is_fixed { 0 } else { self.operation.age_ms() }, self.is_unattended);
         let request = |it| ask::<Recovered>(self.client, &step.target, it, COPIED_WITHIN);
         let Some(planned) = &step.claim else { return request(take_over).await };
         let claim = Claim {

@@ -150,7 +150,10 @@ impl Recovery<'_> {
         }
         // A carrier outlives its daemon.
         let config = self.client.config();
-        let nodes = self.lost().filter(|_| matches!(self.mode, super::Mode::Ordered)).filter_map(|host| config.node(host));
+        let nodes = self
+            .lost()
+            .filter(|_| matches!(self.mode, super::Mode::Ordered))
+            .filter_map(|host| config.node(host));
         let probes =
             nodes.map(|node| async move { (node, ports::check(std::iter::once(node)).await) });
         if let Some((node, _)) =

@@ -76,7 +76,13 @@ pub(in super::super) async fn answer(
     Ok(results(&operation, &seen.me).await)
 }
 
-pub(super) async fn begin(operations: &Operations, command: String, recovery: Recovery, inputs: Inputs, key: Option<Operator>) -> Result<Arc<Operation>, Refusal> {
+pub(super) async fn begin(
+    operations: &Operations,
+    command: String,
+    recovery: Recovery,
+    inputs: Inputs,
+    key: Option<Operator>,
+) -> Result<Arc<Operation>, Refusal> {
     let (earlier, work) = (operations.active(), Work::Recovery(recovery.clone()));
     let operation = operations.begin(command, work, inputs, key).await?;
     for one in earlier {

@@ -31,11 +31,14 @@ use lifeboat_protocol::{
     vm::RunState,
 };
 
-pub(super) use self::{launch::{answer, forecast}, unattended::{Takers, plan_unattended, start_unattended}};
 use self::{
     find::Lost,
     place::{Placed, Prefetched},
     relay::Relayed,
+};
+pub(super) use self::{
+    launch::{answer, forecast},
+    unattended::{Takers, plan_unattended, start_unattended},
 };
 use super::{
     Refusal,
@@ -232,7 +235,9 @@ impl<'a> Recovery<'a> {
     /// The hosts that may get the VM.
     fn targets(&self, vm: &Lost) -> impl Iterator<Item = &'a NodeView> + Clone {
         let may_take = move |host: &&NodeView| match self.mode {
-            Mode::Unattended { takers, .. } => takers.get(&vm.id).is_some_and(|it| it.contains(&host.name)),
+            Mode::Unattended { takers, .. } => {
+                takers.get(&vm.id).is_some_and(|it| it.contains(&host.name))
+            }
             Mode::Ordered | Mode::Forecast => true,
         };
         self.targets.iter().copied().filter(may_take)

@@ -10,6 +10,7 @@ use super::{
     exposition::Page,
 };
 use crate::api::{
+    failover::State,
     points::TestOutcome,
     survival::{Level, SiteFate, SiteSurvival, Survival, VmSurvival},
 };
@@ -56,6 +57,13 @@ pub(super) fn render(page: &mut Page, Survival { sites, vms, .. }: &Survival) {
     let values = figures(|it| Some(it.time_to_service_ms? as f64 / 1000.0));
     let help = "The longest that a VM would be down";
     page.gauges_by("survival_time_to_service_seconds", help, ["site", "disaster"], values);
+
+    let states = sites.iter().flat_map(|SiteSurvival { site, .. }| {
+        State::ALL
+            .map(|state| ([&**site, state.name()], count(site, &|it| it.failover == Some(state))))
+    });
+    let help = "VMs by the state of their unattended failover";
+    page.gauges_by("survival_failover_vms", help, ["site", "state"], states);
 
     let counts: [Count; 4] = [
         ("unprotected", "VMs that lack a replica", |it| it.unprotected),

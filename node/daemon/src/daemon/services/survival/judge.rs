@@ -14,6 +14,7 @@ use lifeboat_protocol::codes::Code;
 use crate::{
     api::{
         HostInfo, VmInfo,
+        failover::FailoverVm,
         points::{LastTest, TestOutcome},
         replicas::{
             Recoveries, RecoveryInfo, RecoveryOutcome, ReplicaInfo, ReplicaState, Replicas,
@@ -38,6 +39,7 @@ pub(super) struct Cluster {
     pub(super) hosts: Vec<HostInfo>,
     pub(super) vms: Vec<VmInfo>,
     pub(super) replicas: Replicas,
+    pub(super) failovers: Vec<FailoverVm>,
 }
 
 /// The plans for one site, or why there is none.
@@ -61,6 +63,7 @@ struct Facts<'a> {
     replica: Option<&'a ReplicaInfo>,
     /// Whether it is meant to have no replica.
     is_left_out: bool,
+    failover: Option<&'a FailoverVm>,
 }
 
 impl Cluster {
@@ -104,6 +107,7 @@ impl Cluster {
         let protecting =
             BTreeSet::from_iter(protecting.filter_map(|it| Some(&self.host(it)?.site)));
         let replicas = BTreeMap::from_iter(replicas.into_iter().map(|it| (&it.id, it)));
+        let failovers = BTreeMap::from_iter(self.failovers.iter().map(|it| (&it.id, it)));
 
         // A later entry wins. A daemon that has restarted knows a lost host's VMs only from the plan.
         let mut listed = Vec::from_iter(self.vms.iter().filter(|it| it.state != "arriving"));
@@ -137,6 +141,7 @@ impl Cluster {
                 is_left_out: is_pinned
                     || !protecting.contains(site)
                     || self.replicas.unprotected.contains(id),
+                failover: failovers.get(id).copied(),
             };
             vms.push(facts.judge(id, site));
         }
@@ -174,6 +179,7 @@ fn of_removed_host(replica: &ReplicaInfo) -> VmSurvival {
         unprotected: false,
         rpo_missed: replica.overdue,
         test_due: false,
+        failover: None,
         last_test,
         power_failure: fate.clone(),
         site_loss: fate,
@@ -251,7 +257,9 @@ impl Facts<'_> {
                 "its host is unreachable; if {host} is off, run `lifeboat recover --from {host}`"
             )
         });
-        let site_loss = self.site_loss();
+        let waits = self.failover.filter(|it| it.state.needs_attention() && !it.report_only);
+        let site_loss =
+            self.site_loss().with(Level::Warning, waits.and_then(|it| it.problem.clone()));
         let is_down = down.is_some() && site_loss.level != Level::Accepted;
         let site_loss = if is_down { site_loss.with(Level::Bad, down.clone()) } else { site_loss };
         let power_failure = match down {
@@ -269,6 +277,7 @@ impl Facts<'_> {
             rpo_missed: self.replica.is_some_and(|it| it.overdue),
             test_due: self.recovery.as_ref().is_ok_and(|it| self.test_problem(it).is_some()),
             last_test: self.last_test().cloned(),
+            failover: self.failover.map(|it| it.state),
             power_failure,
             site_loss,
         }
@@ -459,7 +468,7 @@ mod tests {
     impl Site {
         fn new(names: &[&str]) -> Self {
             let (hosts, replicas) = (view(&[]).status.hosts, Replicas::default());
-            let cluster = Cluster { hosts, vms: Vec::new(), replicas };
+            let cluster = Cluster { hosts, vms: Vec::new(), replicas, failovers: Vec::new() };
             let mut site = Self { cluster, escapes: Escapes::default(), plans: Vec::new() };
             for &id in names {
                 let vm = json!({
@@ -621,5 +630,26 @@ mod tests {
         let SiteFate { data_loss_s, time_to_service_ms, .. } =
             site.judge().sites.remove(0).site_loss;
         assert_eq!((data_loss_s, time_to_service_ms), (Some(12), Some(21_000)));
+    }
+
+    #[test]
+    fn a_failover_that_would_not_act_is_a_warning_unless_it_only_reports() {
+        for (state, report_only, level) in [
+            ("armed", false, Level::Good),
+            ("unarmed", false, Level::Warning),
+            ("unarmed", true, Level::Good),
+        ] {
+            let mut site = Site::new(&["db", "web"]);
+            let failover = json!({
+                "id": "db", "name": "db", "max_data_loss_s": 60, "fence_only": false, "report_only": report_only,
+                "state": state, "problem": problem!(FailoverUnarmed, "it is not armed"),
+            });
+            site.cluster.failovers.push(serde_json::from_value(failover).unwrap());
+            let vms = site.judge().vms;
+            let found = Vec::from_iter(
+                vms.iter().map(|it| (it.failover.map(|it| it.name()), it.site_loss.level)),
+            );
+            assert_eq!(found, [(Some(state), level), (None, Level::Good)]);
+        }
     }
 }

@@ -29,6 +29,7 @@ use crate::api::{
     Request, Terms,
     answer::Refusal,
     checks::CheckRequest,
+    failover::{FailoverRequest, Failovers},
     replicas::{Recover, ReplicaRequest},
     survival::{Survival, SurvivalRequest},
 };
@@ -76,11 +77,13 @@ pub(super) async fn verdict(
     if is_evacuating(&view) {
         return Ok(Survival { evacuating: true, ..Survival::default() });
     }
-    let (vms, replicas) = tokio::try_join!(
+    let failovers = FailoverRequest::Failover { tests_agents: false, always: false };
+    let (vms, replicas, Failovers { vms: failovers, .. }) = tokio::try_join!(
         daemon.ask(&Request::Vms),
         daemon.ask_within(&ReplicaRequest::Replicas { local: false }, LONGEST),
+        daemon.ask_within(&failovers, LONGEST),
     )?;
-    let cluster = Cluster { hosts: view.status.hosts, vms, replicas };
+    let cluster = Cluster { hosts: view.status.hosts, vms, replicas, failovers };
     let (outline, mut results) = (cluster.outline(), context.verdicts.last.subscribe());
     let counts = |it: &Arc<Checks>| {
         it.outline == outline
