@@ -64,7 +64,7 @@ pub struct FailoverHost {
     pub watchdog: Option<String>,
     /// The ids of the VMs that it may run only under a lease.
     pub leased_vms: Vec<String>,
-    /// The hosts that it has a fence agent for.
+    /// The hosts that it has a working fence agent for.
     pub fences: Vec<String>,
     pub problems: Vec<Problem>,
 }

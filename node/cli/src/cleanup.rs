@@ -6,7 +6,7 @@ use lifeboat_hypervisor::withdrawal::Withdrawal;
 use tokio::net::UnixStream;
 
 use super::{failure::Failure, output::print};
-use crate::{config::Config, drivers::hypervisor::withdraw, legible, render::words::size};
+use crate::{config::Config, drivers::hypervisor::withdraw, legible, problem, render::words::size};
 
 pub(super) const HELP: &str = "\
 Examples:
@@ -19,7 +19,8 @@ have is left as it is, without autostart. Replicas, recovery points, kept disks,
 Exit status:
   0  all VMs are as they would be without Lifeboat
   1  something was not cleaned up, or the daemon is running
-  2  invalid arguments or configuration";
+  2  invalid arguments or configuration
+  3  nothing was cleaned up, because VMs of this host may still fail over unattended";
 
 pub(super) async fn run(config: &Path) -> Result<(), Failure> {
     let config = Config::load(config)?;
@@ -28,7 +29,8 @@ pub(super) async fn run(config: &Path) -> Result<(), Failure> {
             "the daemon is running, so nothing was cleaned up; run `systemctl stop lifeboat` first",
         ));
     }
-    let unchanged = |why| Failure::other(format!("nothing was cleaned up: {why}"));
+    let unchanged =
+        |why| Failure::Leased(problem!(ArbiterUnreachable, "nothing was cleaned up: {why}"));
     crate::guard::client::withdraw(&config).await.map_err(unchanged)?;
     let mut outcome = withdraw(&config).await?;
     if let Err(error) = lifeboat_store::reserve::delete(&config.state_dir) {

@@ -27,6 +27,9 @@ pub(super) enum Failure {
     /// Something was not done, or not all of it.
     #[error("{0}")]
     NotDone(Problem),
+    /// The host is still bound by its leases, and must keep Lifeboat.
+    #[error("{0}")]
+    Leased(Problem),
     /// The daemon said no.
     #[error("{0}")]
     Refused(Problem),
@@ -103,7 +106,9 @@ impl Failure {
     /// What happened, without a code unless it has one of its own.
     pub(super) fn problem(&self) -> Problem {
         match self {
-            Self::NotDone(it) | Self::Refused(it) | Self::Wrong(it) => it.clone(),
+            Self::NotDone(it) | Self::Leased(it) | Self::Refused(it) | Self::Wrong(it) => {
+                it.clone()
+            }
             Self::Logged(failure) => failure.problem(),
             _ => Problem::other(self),
         }
@@ -117,7 +122,7 @@ impl Failure {
 
     pub(super) fn code(&self) -> Code {
         match self {
-            Self::NotDone(it) | Self::Refused(it) | Self::Wrong(it)
+            Self::NotDone(it) | Self::Leased(it) | Self::Refused(it) | Self::Wrong(it)
                 if it.code != Code::CommandFailed =>
             {
                 it.code
@@ -143,6 +148,7 @@ impl Failure {
             | Self::Wrong(_)
             | Self::Logging(LoggingError::BadFilter { .. })
             | Self::Init(InitError::BadName { .. } | InitError::Unsound(_)) => 2,
+            Self::Leased(_) => 3,
             Self::Logged(failure) => failure.status(),
             _ => 1,
         }

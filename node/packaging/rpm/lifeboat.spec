@@ -38,8 +38,13 @@ if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
 fi
 # This also ends the lease guard. A problem with one VM must not leave the package half removed.
 if [ "$1" = 0 ] && [ -e /etc/lifeboat/lifeboat.toml ]; then
-    /usr/bin/lifeboat cleanup ||
-        echo "lifeboat: to finish, install the package again, correct the above, and run: lifeboat cleanup" >&2
+    /usr/bin/lifeboat cleanup || case $? in
+    3)
+        echo "lifeboat: the package stays, or a VM could run twice; enable and start lifeboat.service again" >&2
+        exit 1
+        ;;
+    *) echo "lifeboat: to finish, install the package again, correct the above, and run: lifeboat cleanup" >&2 ;;
+    esac
 fi
 
 %postun

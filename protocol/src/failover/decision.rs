@@ -214,7 +214,7 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
     ) -> Result<BTreeMap<NodeId, Evidence>, Obstacle> {
         // Any of them may have got the VM unseen.
         let lost_at = self.silent(now).map(|host| self.lost_at(now, case, host)).max();
-        let loss = lost_at.zip(intent.point).map(|(lost_at, point)| lost_at.since(point));
+        let loss = lost_at.and_then(|it| intent.loss(it));
         if let Some(loss) = loss.filter(|it| *it > case.choice.max_data_loss) {
             return Err(Obstacle::DataTooOld(loss));
         }

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use crate::{
     ids::{NodeId, VmId},
-    leases::{Finding, Grantor, HOLD, HostFinding, Inquiry, Promise},
+    leases::{Finding, Grantor, HOLD, HostFinding, Inquiry, Promise, surely},
     time::Instant,
 };
 
@@ -16,9 +16,16 @@ const INTENT_LIFE: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy, Hash)]
 pub(super) struct Intent {
-    /// The time of the data that the VM would boot with. `None` on shared storage.
-    pub(super) point: Option<Instant>,
+    /// The age of the data that the VM would boot with. That can be older than the clock. `None` on shared storage.
+    data_age: Option<Duration>,
     at: Instant,
+}
+
+impl Intent {
+    /// How much data is missing if the VM has run until then. That time may come from the arbiter's clock.
+    pub(super) fn loss(self, lost_at: Instant) -> Option<Duration> {
+        self.data_age.map(|age| (lost_at + surely(age)).since(self.at))
+    }
 }
 
 /// An inquiry, with its recipient and the time at which it was made.
@@ -47,9 +54,8 @@ pub(crate) struct State {
 
 impl State {
     pub(crate) fn intend(&mut self, now: Instant, vm: VmId, data_age: Option<Duration>) {
-        let point = data_age.map(|age| now.before(age));
         self.intents.retain(|_, it| now.since(it.at) < INTENT_LIFE);
-        self.intents.insert(vm, Intent { point, at: now });
+        self.intents.insert(vm, Intent { data_age, at: now });
     }
 
     pub(super) fn intent(&self, now: Instant, vm: VmId) -> Option<Intent> {

@@ -23,4 +23,8 @@ pub use self::{
     holder::{Holder, Memory, Promises, Report, Watchdog, Wishes},
     terms::{Answer, List, OptIn, Promise, Settings, Timing, Version},
 };
-pub(crate) use self::{holder::GONE_AFTER, own::Own, terms::HOLD};
+pub(crate) use self::{
+    holder::GONE_AFTER,
+    own::Own,
+    terms::{HOLD, surely},
+};

@@ -16,7 +16,7 @@ const DRIFT_PERMILLE: u32 = 25;
 pub(crate) const HOLD: Duration = Duration::from_secs(5);
 
 /// How long to wait until `duration` has passed on another host.
-pub(super) fn surely(duration: Duration) -> Duration {
+pub(crate) fn surely(duration: Duration) -> Duration {
     stretched(duration, DRIFT_PERMILLE)
 }
 

@@ -102,7 +102,7 @@ echo '== the controller accepts the command, and the power stays on'
 touch "$(host_path a2 /chassis-stuck)"
 lab link a2 down
 eventually grep 'power 0' "$(host_path a2 /chassis.log)"
-eventually has_event a1 '(fail|not).*a2.*(fence|power)|(fence|power).*a2.*(fail|not)|(fail|not).*(fence|power).*a2'
+eventually has_event b1 'a2 is not fenced: .off. of .* failed'
 expect_history_stays $LEASE db 'start a2'
 lab link a2 up
 await_cluster

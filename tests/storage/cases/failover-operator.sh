@@ -85,9 +85,11 @@ echo '== the site dies during an evacuation'
 mark_replicated a1 db 2
 await_armed db a1 b1
 lab wan set --rate 1mbit
-write_noise a1 db
+head -c 7M /dev/urandom >"$SHARED/noise"
+guest_io a1 db 0 "write -q -s $SHARED/noise 9M 7M"
 start_evacuation
-eventually expect_state b1 db paused
+eventually has_event a1 'db started migrating'
+sleep 3
 blackout a1
 lab wan set --rate 400mbit
 eventually runs_with b1 db 2

@@ -30,7 +30,7 @@ pub(super) fn section(taken: &Taken) -> String {
     let is_used = |it: &&Failovers| {
         it.arbiter.is_some()
             || !it.vms.is_empty()
-            || it.hosts.iter().any(|it| !it.fences.is_empty())
+            || it.hosts.iter().any(|it| !it.fences.is_empty() || !it.problems.is_empty())
     };
     taken
         .iter()
@@ -53,6 +53,6 @@ pub(super) fn check(taken: &Taken) -> Result<(), Failure> {
     let of_vms = state.vms.iter().filter(|it| it.state.needs_attention() && !it.report_only);
     let of_vms = of_vms.filter_map(|it| Some(it.problem.as_ref()?.about(&it.name)));
     let of_agents = state.hosts.iter().flat_map(|it| it.problems.clone());
-    let mut all = of_vms.chain(of_agents.filter(|it| it.code == Code::FenceFailed));
+    let mut all = of_agents.filter(|it| it.code == Code::FenceFailed).chain(of_vms);
     all.next().map_or(Ok(()), |first| Err(Failure::NotDone(first.legible())))
 }

@@ -194,14 +194,16 @@ async fn check(
         }
         let site = state.hosts.iter().find(|it| it.name == *owner).map(|it| &it.site);
         let mut near = state.hosts.iter().filter(|it| Some(&it.site) == site);
-        if args.fence_only && !near.clone().any(|it| it.fences.contains(owner)) {
+        if args.fence_only && !near.any(|it| it.fences.contains(owner)) {
             return Ok(Some(problem!(
                 FenceFailed,
-                "no other host of its site has a [[fence]] entry for {owner}; add one"
+                "no other host of its site has a working fence agent for {owner}; add a [[fence]] entry, and run `lifeboat doctor`"
             )));
         }
-        let lacking =
-            near.find(|it| it.watchdog.is_none() && !args.fence_only && !args.report_only);
+        let lacking = state
+            .hosts
+            .iter()
+            .find(|it| it.watchdog.is_none() && !args.fence_only && !args.report_only);
         if let Some(host) = lacking {
             let known =
                 host.problems.iter().find(|it| it.code == Code::WatchdogUnavailable).cloned();

@@ -73,6 +73,8 @@ struct Guard {
     starting: BTreeMap<VmId, Instant>,
     /// The VMs that it has stopped, until the daemon has been told.
     stopped: BTreeSet<VmId>,
+    /// The names of those that it has stopped, until they may start again.
+    owed: BTreeMap<VmId, String>,
     tasks: JoinSet<Done>,
     /// The durable file, or `None` while that is being written.
     stored: Option<Stored>,
@@ -138,6 +140,7 @@ impl Guard {
             stored: Some(stored),
             starting: running.starting.into_iter().collect(),
             stopped: BTreeSet::new(),
+            owed: BTreeMap::new(),
             tasks: JoinSet::new(),
             written: None,
             is_dismissed: false,
@@ -171,17 +174,27 @@ impl Guard {
         if !self.watchdog.follow(order) {
             self.holder.review(now, None);
         }
-        for (vm, name) in running.into_iter().filter(|(vm, _)| self.holder.must_stop(*vm)) {
+        let lapsed = running.into_iter().filter(|(vm, _)| self.holder.must_stop(*vm));
+        for (vm, name) in Vec::from_iter(lapsed) {
             if self.stopped.insert(vm) {
                 warn!(%vm, name, "stopping a guest, because its lease has ended");
-                // The daemon starts it again if this host still owns it.
-                let _ = self.gate.want(&Domain { name, id: Some(vm) });
+                self.owed.insert(vm, name);
+                self.ask_for_starts();
             }
             self.guests.stop(vm, self.holder.timing().watchdog / 5).await;
         }
         self.store();
         self.renew(now);
         self.write_running();
+    }
+
+    /// The daemon starts a stopped guest again if this host still owns it. It drops such a request while libvirt
+    /// still lists the guest as running, so the request is repeated.
+    fn ask_for_starts(&mut self) {
+        self.owed.retain(|vm, name| {
+            let is_asked = self.gate.want(&Domain { name: name.clone(), id: Some(*vm) }).is_ok();
+            !is_asked || self.holder.must_stop(*vm)
+        });
     }
 
     fn store(&mut self) {
@@ -264,6 +277,7 @@ impl Guard {
         self.guests.look().await;
         self.holder.wish(clock::now(), wishes, &self.present());
         self.review().await;
+        self.ask_for_starts();
         let running = self.present();
         let stopped = self.stopped.extract_if(.., |vm| !running.contains(vm)).collect();
         Status {

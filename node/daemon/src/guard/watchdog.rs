@@ -263,6 +263,6 @@ mod tests {
         watchdog.configure(Kind::Device(file.path().into()), TIMEOUT);
         assert!(!watchdog.follow(Order::Off));
         assert!(watchdog.timeout().unwrap_err().contains("modprobe softdog"));
-        assert_eq!(fs::read(&file).unwrap(), []);
+        assert!(fs::read(&file).unwrap().is_empty());
     }
 }

@@ -230,6 +230,18 @@ impl World {
         self.check_reports();
     }
 
+    /// Runs for so long, while a migration makes no progress. Otherwise one takes no time.
+    #[cfg(test)]
+    pub(super) fn prolong_migration(&mut self, duration: Duration) {
+        let end = self.now + duration;
+        while self.now < end {
+            match self.queue.pop_front() {
+                Some((host, event)) => self.run(host, event),
+                None => self.tick(),
+            }
+        }
+    }
+
     fn tick(&mut self) {
         (self.now, self.events_since_tick) = (self.now + TICK, 0);
         self.network.tick();

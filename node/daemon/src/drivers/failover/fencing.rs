@@ -1,4 +1,4 @@
-//! Powers off a host of this site when a recovering host asks for that, and tests the agents for `doctor`.
+//! Powers off a host of this site when a recovering host asks for that, and tests the agents.
 
 use std::{collections::BTreeSet, io::ErrorKind, sync::Mutex, time::Duration};
 
@@ -9,11 +9,13 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Driver, agent, lock};
-use crate::{config::NodeConfig, problem, problem::Problem};
+use super::{Driver, Topic, agent, lock};
+use crate::{config::NodeConfig, problem};
 
 /// Long enough for a lost packet.
 const KERNEL_ANSWERS_WITHIN: Duration = Duration::from_millis(3500);
+const TESTED_EVERY: Duration = Duration::from_secs(600);
+const RETESTED_EVERY: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Switched {
@@ -66,28 +68,44 @@ impl Driver {
         }
     }
 
+    /// Tests the agents regularly, so that a broken one is known before it is needed.
+    pub(super) async fn monitor_agents(&self) {
+        let mut changes = self.setup.subscribe();
+        loop {
+            let tested = changes.borrow_and_update().failover.clone();
+            self.test_agents(&BTreeSet::new()).await;
+            let has_failed = self.problems().keys().any(|it| matches!(it, Topic::Agent(_)));
+            let pause = if has_failed { RETESTED_EVERY } else { TESTED_EVERY };
+            let _ =
+                timeout(pause, changes.wait_for(|it| it.failover.fences != tested.fences)).await;
+        }
+    }
+
     /// Asks each agent for the power state. `reachable`: the hosts that are known to be on.
-    pub(crate) async fn test_agents(&self, reachable: &BTreeSet<String>) -> Vec<Problem> {
+    pub(crate) async fn test_agents(&self, reachable: &BTreeSet<String>) {
         let setup = self.setup();
         let (me, site) = (&setup.config.name, &setup.config.own_node().site);
-        let tests = setup.failover.fences.iter().map(async |(host, agent)| {
-            let why = match setup.config.node(host) {
-                None => "there is no such host".to_owned(),
-                Some(it) if it.site != *site || host == me => {
-                    "a host fences only the others of its site".into()
+        let test = async |host: &String, agent| match setup.config.node(host) {
+            None => Some("there is no such host".to_owned()),
+            Some(it) if it.site != *site || host == me => {
+                Some("a host fences only the others of its site".into())
+            }
+            Some(_) => match agent::is_on(agent, host).await {
+                Ok(false) if reachable.contains(host) => {
+                    Some("it reports that running host as off".into())
                 }
-                Some(_) => match agent::is_on(agent, host).await {
-                    Ok(false) if reachable.contains(host) => {
-                        "it reports that running host as off".into()
-                    }
-                    result => result.err()?,
-                },
-            };
-            Some(problem!(
-                FenceFailed,
-                "the fence agent of {me} for {host} does not work: {why}; check its [[fence]] entry"
-            ))
-        });
-        join_all(tests).await.into_iter().flatten().collect()
+                result => result.err(),
+            },
+        };
+        let fences = &setup.failover.fences;
+        let failures = join_all(fences.iter().map(|(host, agent)| test(host, agent))).await;
+        lock(&self.problems)
+            .retain(|it, _| !matches!(it, Topic::Agent(host) if !fences.contains_key(host)));
+        for (host, why) in fences.keys().zip(failures) {
+            let problem = why.map(|why| {
+                problem!(FenceFailed, "the fence agent of {me} for {host} does not work: {why}; check its [[fence]] entry")
+            });
+            self.show(Topic::Agent(host.clone()), problem);
+        }
     }
 }

@@ -38,6 +38,8 @@ pub(crate) enum Topic {
     Arbiter,
     Unarmed,
     Blocked,
+    /// The fence agent for this host.
+    Agent(String),
 }
 
 pub(crate) struct Driver {
@@ -80,7 +82,7 @@ impl Driver {
     }
 
     pub(crate) async fn run(&self) {
-        tokio::join!(self.tend_guard(), self.inquire());
+        tokio::join!(self.tend_guard(), self.inquire(), self.monitor_agents());
     }
 
     pub(crate) fn configure(&self, config: &Arc<Config>, failover: Failover) {

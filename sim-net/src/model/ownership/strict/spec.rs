@@ -105,6 +105,7 @@ struct Host {
 
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Spec {
+    lingering: BTreeMap<Name, Host>,
     hosts: BTreeMap<Name, Host>,
     /// What each host knew whenever its record was this one.
     views: BTreeMap<(Name, u64), View>,
@@ -137,6 +138,21 @@ impl Spec {
     pub(super) fn lapse(&mut self, host: Name) {
         self.power_cut(host);
         self.host(host).is_unaware = true;
+    }
+
+    /// The host's guest outlives a lapse. The host takes no step meanwhile, so what libvirt still does with that
+    /// guest counts as done before the lapse.
+    pub(super) fn linger(&mut self, host: Name) {
+        let before = self.host(host).clone();
+        self.lingering.entry(host).or_insert(before);
+    }
+
+    pub(super) fn end_lingering(&mut self, host: Name) {
+        self.lingering.remove(&host);
+    }
+
+    fn for_libvirt(&mut self, host: Name) -> Host {
+        self.lingering.get(&host).cloned().unwrap_or_else(|| self.host(host).clone())
     }
 
     /// Whether a host knows this generation, or a later one of its member.
@@ -584,7 +600,7 @@ impl World {
         } else if !is_recorded {
             self.mislead("libvirt moves the guest to a host that lacks its record");
         }
-        let (source, destination) = (self.spec().host(from).clone(), self.spec().host(to).clone());
+        let (source, destination) = (self.spec().for_libvirt(from), self.spec().for_libvirt(to));
         let is_admitted =
             destination.is_admitted && source.offer == destination.member.zip(destination.reserved);
         if (source.permit || !is_admitted) && !self.is_misled() {

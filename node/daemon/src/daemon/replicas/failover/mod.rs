@@ -145,7 +145,8 @@ impl Watch {
             let refusal = match info {
                 Ok(Some(info)) if info.outcome == RecoveryOutcome::Planned && info.starts => {
                     if info.to.as_ref() == Some(&seen.me) {
-                        let age = info.data_age_s.map(Duration::from_secs);
+                        // The plan rounds down.
+                        let age = info.data_age_s.map(|it| Duration::from_secs(it + 1));
                         decider.intend_failover(vm, age).await;
                     }
                     None

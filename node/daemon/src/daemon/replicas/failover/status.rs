@@ -135,23 +135,24 @@ pub(super) async fn own_vms(service: &Service, losses: &Losses) -> Vec<(VmId, Fa
 pub(super) async fn own_report(service: &Service, losses: &Losses, tests_agents: bool) -> Report {
     let (driver, setup) = (service.failover(), service.failover().setup());
     let (name, site) = (setup.config.name.clone(), setup.config.own_node().site.clone());
+    if tests_agents {
+        driver.test_agents(&service.reachable()).await;
+    }
     let mut problems = driver.problems();
+    let works = |host: &&String| !problems.contains_key(&Topic::Agent((*host).clone()));
+    let fences = setup.failover.fences.keys().filter(works).cloned().collect();
     problems.retain(|topic, _| !matches!(topic, Topic::Unarmed | Topic::Blocked | Topic::Guard));
     let (mut problems, obstacle) = (Vec::from_iter(problems.into_values()), driver.obstacle());
     let unavailable = obstacle.as_ref().filter(|_| setup.failover.arbiter.is_some());
     problems.extend(
         unavailable.map(|why| problem!(WatchdogUnavailable, "{name} cannot hold leases: {why}")),
     );
-    if tests_agents {
-        problems.extend(driver.test_agents(&service.reachable()).await);
-    }
     let leased = |node: &Node, _| {
         Vec::from_iter(node.lease_report().promises.iter().map(|it| it.vm.to_string()))
     };
     let mut leased_vms = service.decider().read(leased).await;
     leased_vms.dedup();
     let watchdog = obstacle.is_none().then(|| setup.failover.watchdog.to_string());
-    let fences = setup.failover.fences.keys().cloned().collect();
     let host = FailoverHost { name, site, watchdog, leased_vms, fences, problems };
     Report { host, vms: own_vms(service, losses).await.into_iter().map(|(_, it)| it).collect() }
 }
@@ -206,7 +207,7 @@ pub(in super::super) async fn answer(
             && !hosts.iter().any(can_fence)
         {
             (vm.state, vm.problem) = unarmed(
-                "no host of its site has a fence agent for its host; add a [[fence]] entry",
+                "no host of its site has a working fence agent for its host; check the [[fence]] entries with `lifeboat doctor`",
             );
         }
     }

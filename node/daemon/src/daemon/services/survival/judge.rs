@@ -14,7 +14,7 @@ use lifeboat_protocol::codes::Code;
 use crate::{
     api::{
         HostInfo, VmInfo,
-        failover::FailoverVm,
+        failover::{FailoverVm, State},
         points::{LastTest, TestOutcome},
         replicas::{
             Recoveries, RecoveryInfo, RecoveryOutcome, ReplicaInfo, ReplicaState, Replicas,
@@ -277,7 +277,9 @@ impl Facts<'_> {
             rpo_missed: self.replica.is_some_and(|it| it.overdue),
             test_due: self.recovery.as_ref().is_ok_and(|it| self.test_problem(it).is_some()),
             last_test: self.last_test().cloned(),
-            failover: self.failover.map(|it| it.state),
+            failover: self
+                .failover
+                .map(|it| if it.report_only { State::Reporting } else { it.state }),
             power_failure,
             site_loss,
         }
@@ -649,7 +651,10 @@ mod tests {
             let found = Vec::from_iter(
                 vms.iter().map(|it| (it.failover.map(|it| it.name()), it.site_loss.level)),
             );
-            assert_eq!(found, [(Some(state), level), (None, Level::Good)]);
+            assert_eq!(
+                found,
+                [(Some(if report_only { "reporting" } else { state }), level), (None, Level::Good)]
+            );
         }
     }
 }

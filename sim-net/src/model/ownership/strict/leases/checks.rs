@@ -71,6 +71,9 @@ impl World {
     }
 
     pub(super) fn watch(&mut self, host: Name) {
+        if !self.has_guest(host) {
+            self.rules().spec.end_lingering(host);
+        }
         let (now, one) = (self.now, &self[host]);
         let has_failed =
             one.daemon.is_none() || self.is_hung(host) || self.has_fault(Fault::Unplugged(host));
@@ -205,7 +208,9 @@ impl World {
         }
         let (lost_at, disk_at) = (self.at(host).watch.lost_at, self.at(host).watch.disk_at);
         let loss = lost_at.filter(|_| !self.setup.shares_disks).map(|it| it.since(disk_at));
-        let limit = self.leases().terms.choice.max_data_loss + self.longest_lease();
+        // A host that is cut off runs the VM until its lease ends, or else until its watchdog fires.
+        let terms = self.leases().terms;
+        let limit = terms.choice.max_data_loss + self.longest_lease() + 2 * terms.watchdog;
         if let Some(loss) = loss.filter(|it| *it > limit) {
             self.fail(Rule::BoundedLoss, format!("{host:?} lacks {loss:?}"));
         }

@@ -58,6 +58,9 @@ impl World {
         if lapse != self.at(host).lapse {
             self.log(|_| format!("  {host:?} hears of a lapse"));
             self.at_mut(host).lapse = lapse;
+            if self.has_guest(host) {
+                self.rules().spec.linger(host);
+            }
             self.rules().spec.power_cut(host);
         }
         self.call(host, |node| node.set_lease_report(now, report, answers_wishes));
@@ -127,14 +130,19 @@ impl World {
         let (now, from) = (self.clock(host), *self[host].owners().first()?);
         let mut order = RecoveryOrder::new(VM, VM_NAME, from.text());
         order.shares_disks = self.setup.shares_disks;
-        let result = self.call(host, |node| node.recover_unattended(now, order))?;
-        self.accepted(host, result)?;
-        self.log(|_| format!("  {host:?} recovers unattended"));
-        self[host].strict.is_ordered = false;
+        // The call itself takes steps, which must be judged as those of an unattended recovery.
         let is_fenced = evidence.get(&from.id()) == Some(&Evidence::PoweredOff);
         self.at_mut(host).watch.recovery =
             Some(if is_fenced { Mark::PoweredOff } else { Mark::LeaseEnded });
+        let was_ordered = std::mem::take(&mut self[host].strict.is_ordered);
         self[host].recovering = Some(Recovering::Announced);
+        let result = self.call(host, |node| node.recover_unattended(now, order));
+        if result.and_then(|it| self.accepted(host, it)).is_none() {
+            (self[host].recovering, self[host].strict.is_ordered) = (None, was_ordered);
+            self.at_mut(host).watch.recovery = None;
+            return None;
+        }
+        self.log(|_| format!("  {host:?} recovers unattended"));
         self.post(host, Event::Drive);
         self.note_change();
         Some(())

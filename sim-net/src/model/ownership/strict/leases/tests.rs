@@ -87,21 +87,42 @@ fn a_vanished_site_is_recovered_within_a_minute() {
     world.expect(&[B1]);
 }
 
+/// Site A is lost during a migration, which has taken so many seconds.
+fn evacuate_and_vanish(armed: &World, to: Name, copy: Copy, seconds: u64) -> World {
+    let mut world = armed.clone();
+    assert!(world.run_order(Plain(Shared(Evacuate(to)))));
+    for (copy, seconds) in [(Copy::Incoming, seconds), (copy, 0)] {
+        let has_copy = |_| {
+            let has_copy = world[to].domain == Some(copy);
+            if !has_copy {
+                world.step();
+            }
+            has_copy
+        };
+        assert!((0..500).any(has_copy));
+        world.prolong_migration(Duration::from_secs(seconds));
+    }
+    world.give(&[LoseSite(A)], 60);
+    world
+}
+
 #[test]
 fn a_site_that_vanishes_during_an_evacuation_is_recovered_within_a_minute() {
     let armed = world(DEFAULT);
-    for (to, copy) in [B1, C1].into_iter().flat_map(|to| [(to, Copy::Incoming), (to, Copy::Paused)])
-    {
-        let mut world = armed.clone();
-        assert!(world.run_order(Plain(Shared(Evacuate(to)))));
-        let has_copy = |_| {
-            world.step();
-            world[to].domain == Some(copy)
-        };
-        assert!((0..500).any(has_copy));
-        world.give(&[LoseSite(A)], 60);
-        world.expect(&[if copy == Copy::Paused { to } else { B1 }]);
+    for to in [B1, C1] {
+        evacuate_and_vanish(&armed, to, Copy::Incoming, 0).expect(&[B1]);
+        evacuate_and_vanish(&armed, to, Copy::Incoming, 3).expect(&[B1]);
+        evacuate_and_vanish(&armed, to, Copy::Paused, 3).expect(&[to]);
     }
+}
+
+#[test]
+fn a_destination_that_got_the_vm_before_any_promise_waits_for_an_operator() {
+    let mut world = evacuate_and_vanish(&world(DEFAULT), C1, Copy::Paused, 0);
+    world.expect(&[]);
+    assert!(matches!(world.stage(C1), Some(Stage::Lost(Some(Obstacle::NoPromise(_))))));
+    world.give(&[Plain(Recover(C1))], 10);
+    world.expect(&[C1]);
 }
 
 #[test]
@@ -273,6 +294,7 @@ fn the_checks_find_planted_flaws() {
         let mut world = world(Terms { flaw: Some(flaw), ..terms });
         world.give(&[lasting(NoRounds)], if rule == Rule::BoundedLoss { 70 } else { 0 });
         world.give(&[order], 25);
-        assert_eq!(world.audit.broken().map(|(rule, _)| *rule), Some(rule), "{flaw:?}");
+        let broken = world.audit.broken().map(|(rule, _)| *rule);
+        assert_eq!(broken, Some(rule), "{flaw:?}: {:#?}", world.trace);
     }
 }
