@@ -44,16 +44,16 @@ pub struct FailoverVm {
     pub problem: Option<Problem>,
 }
 
-/// Of the states that several hosts report for a VM, the first counts.
+/// Of the states that several hosts report for a VM, the first counts. A plan may choose any of those hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
     Paused,
     Recovering,
     Blocked,
+    Unarmed,
     Armed,
     Reporting,
-    Unarmed,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -36,7 +36,11 @@ pub fn section(state: &Failovers, in_full: bool) -> String {
             State::Armed | State::Reporting => Mood::Plain,
         };
         let host = |it: &Option<String>| Cell::new(it.as_deref().map_or("-".into(), short));
-        let covers = if vm.fence_only { "host" } else { "host, site" };
+        let site = |host: &Option<String>| {
+            state.hosts.iter().find(|it| Some(&it.name) == host.as_ref()).map(|it| &it.site)
+        };
+        let stays_in_site = vm.to.is_some() && site(&vm.to) == site(&vm.host);
+        let covers = if vm.fence_only || stays_in_site { "host" } else { "host, site" };
         let limit = Cell::new(span(vm.max_data_loss_s));
         let name = Cell::new(short(&vm.name));
         sheet.add_row(vec![

@@ -185,9 +185,11 @@ pub(in super::super) async fn answer(
         join_all(reports).await.into_iter().flatten().map(|it| (it.host, it.vms)).unzip();
     let names = seen.hosts.iter().map(|it| it.name.clone());
     all.unreachable = names.filter(|name| hosts.iter().all(|it| it.name != *name)).collect();
+    let site_of = |host: &Option<String>| Some(&seen.host(host.as_ref()?)?.site);
+    let rank = |it: &FailoverVm| (it.state, site_of(&it.to) == site_of(&it.host));
     let mut best = BTreeMap::<String, FailoverVm>::new();
     for vm in vms.into_iter().flatten() {
-        if best.get(&vm.id).is_none_or(|it| vm.state < it.state) {
+        if best.get(&vm.id).is_none_or(|it| rank(&vm) < rank(it)) {
             best.insert(vm.id.clone(), vm);
         }
     }
@@ -198,7 +200,7 @@ pub(in super::super) async fn answer(
         if let Some(it) = best.remove(&vm.id).filter(|it| !all.paused && is_current(it)) {
             (vm.state, vm.problem, vm.to) = (it.state, it.problem, it.to);
         }
-        let site = vm.host.as_ref().and_then(|it| seen.host(it)).map(|it| &it.site);
+        let site = site_of(&vm.host);
         let can_fence = |it: &FailoverHost| {
             Some(&it.site) == site && vm.host.iter().any(|host| it.fences.contains(host))
         };
