@@ -1,6 +1,6 @@
 #!/bin/bash
 # For MINUTES (60), the hosts and the arbiter have far more work than processors, and the WAN loses 5 % of its packets.
-# No VM is stopped or recovered, and no host is reset.
+# No VM is stopped or recovered, and no host is reset. LOOPS is the number of busy loops on each host.
 . "$(dirname "$0")/../lib/case.sh"
 . "$(dirname "$0")/../lib/failover.sh"
 failover_lab A=a1 B=b1 C=c1
@@ -18,7 +18,7 @@ overloaded=$(now_ms)
 lab wan set --rate 10mbit --rtt 80ms --loss 50000ppm
 # The kernel divides processor time by session, so each of these has its own.
 for host in a1 b1 c1; do
-    for number in $(seq $((2 * $(nproc)))); do
+    for number in $(seq "${LOOPS:-$((2 * $(nproc)))}"); do
         lab spawn $host "load$number" -- setsid bash -c "while [[ ! -e $WORK/calm ]]; do :; done"
     done
 done

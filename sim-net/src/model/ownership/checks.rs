@@ -59,7 +59,7 @@ impl Rule {
             Self::FollowsSpecification => "each step is an action of the specification",
             Self::TrueExcuses => "each unattended excuse is true",
             Self::BoundedLoss => "an unattended takeover keeps the limit on data loss",
-            Self::NoMissedTakeover => "no unattended takeover misses another",
+            Self::NoMissedTakeover => "no takeover that the arbiter vouches for misses another",
             Self::FencesOnlyFailed => "only a failed host is powered off, and by its own site",
             Self::OnlyOptedIn => "failover leaves a VM alone that is paused or only reports",
             Self::NoNeedlessStop => "a guard that reaches the arbiter stops no guest",

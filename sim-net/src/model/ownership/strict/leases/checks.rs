@@ -29,6 +29,8 @@ pub(super) struct Watch {
     pub(super) disk_at: Instant,
     /// Which kind of recovery without an operator it has begun.
     pub(super) recovery: Option<Mark>,
+    /// Whether that rests on the arbiter. Fence agents work without it, so it may never learn of their takeovers.
+    pub(super) is_vouched: bool,
     /// When the VM had last run at such a takeover, until its guest starts here.
     lost_at: Option<Instant>,
     /// The last times at which its daemon was out of order, and at which its guard could not renew at the arbiter.
@@ -44,7 +46,7 @@ pub(super) struct Watch {
 pub(super) struct History {
     ran_at: Instant,
     pub(super) longest_lease: Duration,
-    /// The last takeover without an operator, while the arbiter has its state.
+    /// The last takeover that the arbiter has vouched for, while the arbiter has its state.
     pub(super) takeover: Option<(Member, Number)>,
 }
 
@@ -186,7 +188,8 @@ impl World {
         if !self.is_opted_in(host) {
             self.fail(Rule::OnlyOptedIn, format!("{host:?} recovers it"));
         }
-        if let Some(last) = self.leases().history.takeover {
+        let is_vouched = self.at(host).watch.is_vouched;
+        if let Some(last) = self.leases().history.takeover.filter(|_| is_vouched) {
             if !self.rules().spec.knows(host, last) {
                 let other = Name::of(last.0.host);
                 self.fail(Rule::NoMissedTakeover, format!("{host:?} has missed {other:?}"));
@@ -195,7 +198,9 @@ impl World {
             }
         }
         let own = step.record.generations().find(|(it, ..)| *it == step.member);
-        self.leases_mut().history.takeover = own.map(|(member, number, _)| (member, number));
+        if is_vouched {
+            self.leases_mut().history.takeover = own.map(|(member, number, _)| (member, number));
+        }
         self.rules().newest.clear();
         let (ran_at, watch) = (self.leases().history.ran_at, &mut self.at_mut(host).watch);
         watch.lost_at = Some(ran_at);

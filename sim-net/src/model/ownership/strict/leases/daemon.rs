@@ -134,6 +134,8 @@ impl World {
         let is_fenced = evidence.get(&from.id()) == Some(&Evidence::PoweredOff);
         self.at_mut(host).watch.recovery =
             Some(if is_fenced { Mark::PoweredOff } else { Mark::LeaseEnded });
+        self.at_mut(host).watch.is_vouched =
+            evidence.values().any(|it| *it == Evidence::LeaseEnded);
         let was_ordered = std::mem::take(&mut self[host].strict.is_ordered);
         self[host].recovering = Some(Recovering::Announced);
         let result = self.call(host, |node| node.recover_unattended(now, order));
