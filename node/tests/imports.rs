@@ -19,7 +19,11 @@ const RULES: &[(&str, &str)] = &[
     ),
     ("daemon/guard/", "config drivers::clock drivers::membership lifeboat_protocol"),
     ("daemon/guard/client.rs", "drivers::carrier::own_program"),
-    ("daemon/arbiter/", "config drivers::clock drivers::membership lifeboat_protocol"),
+    ("daemon/guard/guests.rs", "drivers::hypervisor::convert lifeboat_hypervisor"),
+    (
+        "daemon/arbiter/",
+        "config drivers::clock drivers::membership drivers::replicas::lock lifeboat_protocol",
+    ),
     ("daemon/drivers/replicas/", "lifeboat_replica::round lifeboat_replica::session"),
     ("daemon/drivers/dispatcher.rs", "api::variants"),
     ("daemon/drivers/requests/body.rs", "api::variants"),
@@ -41,7 +45,10 @@ const RULES: &[(&str, &str)] = &[
         "lifeboat_protocol::Config lifeboat_hypervisor::preflight lifeboat_hypervisor::confinement",
     ),
     ("config/replication.rs", "lifeboat_replica::calendar"),
-    ("config/failover.rs", "lifeboat_protocol::ids lifeboat_protocol::leases"),
+    (
+        "config/failover.rs",
+        "lifeboat_protocol::ids lifeboat_protocol::leases lifeboat_hypervisor::VmId",
+    ),
     ("cli/failover/change.rs", "lifeboat_protocol::leases::OptIn"),
     ("api/owners.rs", "lifeboat_protocol::ownership"),
     ("render/", "api"),
@@ -73,6 +80,7 @@ const RULES: &[(&str, &str)] = &[
     ("cli/cleanup.rs", "drivers::hypervisor::withdraw lifeboat_hypervisor::withdrawal"),
     // `join` runs before this host has a daemon.
     ("cli/membership/join.rs", "drivers::membership"),
+    ("cli/failover/arbiter.rs", "drivers::membership"),
     // libvirt's hook runs before the daemon.
     (
         "cli/replicas/probe.rs",

@@ -16,8 +16,8 @@ impl fmt::Display for Obstacle {
             }
             Self::NoPromise(host) => write!(
                 f,
-                "{host} has not confirmed that it runs the VM only under a lease; it needs a watchdog, and must \
-                 reach the arbiter and the recovering host"
+                "{host} has not confirmed that it runs the VM only under a lease; for that it must run, have a \
+                 watchdog, and reach the arbiter and the recovering host"
             ),
             Self::Alive(host) => {
                 write!(f, "{host} is unreachable, but still renews its lease; restore the link to it")
@@ -27,7 +27,7 @@ impl fmt::Display for Obstacle {
                 write!(f, "no fence agent has confirmed that {host} is off")
             }
             Self::DataTooOld(loss) => {
-                write!(f, "{} s of data would be lost, which is over its limit", loss.as_secs() + 1)
+                write!(f, "up to {} s of data could be lost, which is over its limit", loss.as_secs() + 1)
             }
             Self::Missed => f.write_str(
                 "the arbiter knows that another host has taken it over, so the data here may be outdated",

@@ -141,12 +141,12 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         self.state.restarts.guests.get(&vm).is_some_and(|it| it.was_off)
     }
 
-    /// The same, or whether it may still be shutting down. It would then end up shut off at its destination.
+    /// The same, after a recovery too, or whether it may still be shutting down. It would then end up shut off at its destination.
     pub(crate) fn may_be_down(&self, now: Instant, vm: &Vm) -> bool {
         let guest = self.state.restarts.guests.get(&vm.id);
         guest.is_some_and(|it| {
             it.was_off || vm.state == RunState::ShutOff || now.since(it.since) < SHUTDOWN
-        })
+        }) || self.permits.is_about_to_boot(now, vm.id)
     }
 
     /// Whether a power cut could still make this host boot the VM of an attempt.

@@ -102,6 +102,8 @@ pub(crate) struct State {
     /// The VMs whose permit this host is about to give up to a takeover, each with the time of the last question.
     yielding: BTreeMap<VmId, Instant>,
     lapses: BTreeMap<VmId, leases::Lapse>,
+    /// Since when each VM that was recovered here has awaited its first boot.
+    unbooted: BTreeMap<VmId, Instant>,
     /// The hosts that evidence excuses at the time of this review, for each takeover without an operator.
     excuses: BTreeMap<VmId, BTreeSet<NodeId>>,
     gossip: gossip::State,
@@ -325,6 +327,7 @@ impl Permits<'_, &mut State> {
         self.advance_poll(now, vm, fx);
         self.serve_requests(now, vm, fx);
         self.update_note(vm, fx);
+        self.note_unbooted(now, vm);
         self.advance_seat(now, vm, fx);
     }
 

@@ -31,6 +31,8 @@ use crate::{
 
 /// Time for all hosts to answer, and to notice the loss.
 const AGREED_WITHIN: Duration = Duration::from_secs(60);
+/// A recovered VM that has not booted by then may be evacuated as it is.
+const BOOTS_WITHIN: Duration = Duration::from_secs(30);
 /// How long one host is asked for a seat, before the next is.
 const LENDS_WITHIN: Duration = Duration::from_secs(4);
 /// How long a VM is held with [`crate::ownership::Facts::starts_without_peers`].
@@ -120,6 +122,12 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             .filter(is_excused)
             .filter(|it| !terms.needs_evidence || is_proved(*it))
             .collect()
+    }
+
+    /// Whether a recovery is about to boot the VM here. A migration would take it away shut off.
+    pub(crate) fn is_about_to_boot(&self, now: Instant, vm: VmId) -> bool {
+        self.own_note(vm).is_some_and(|it| it.awaits_boot)
+            && self.state.unbooted.get(&vm).is_none_or(|at| now.since(*at) < BOOTS_WITHIN)
     }
 
     fn polling(&self, vm: VmId) -> Option<&Takeover> {
@@ -704,6 +712,13 @@ impl Permits<'_, &mut State> {
             note.is_abandoned = false;
             takeover.uncommitted.into_iter().for_each(|it| note.add(Recovery { epoch, ..it }));
         });
+    }
+
+    pub(super) fn note_unbooted(&mut self, now: Instant, vm: VmId) {
+        match self.own_note(vm).is_some_and(|it| it.awaits_boot) {
+            true => _ = self.state.unbooted.entry(vm).or_insert(now),
+            false => _ = self.state.unbooted.remove(&vm),
+        }
     }
 
     fn advance_recovery(&mut self, vm: VmId, fx: &mut Effects) {

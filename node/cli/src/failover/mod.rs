@@ -46,6 +46,8 @@ pub(crate) struct FailoverArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
+    /// Show whether each VM is armed. This is the default.
+    Status(ClientArgs),
     /// Opt VMs in, or change their choices, and wait until they are armed.
     Enable(Enable),
     /// Opt VMs out, and wait until no host needs a lease for them.
@@ -88,14 +90,14 @@ impl FailoverArgs {
         match &self.action {
             None => &self.client,
             Some(Action::Enable(Enable { client, .. }) | Action::Disable { client, .. }) => client,
-            Some(Action::Pause(client) | Action::Resume(client)) => client,
+            Some(Action::Status(client) | Action::Pause(client) | Action::Resume(client)) => client,
         }
     }
 
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), Failure> {
         let (daemon, json) = (&Daemon::find(self.client(), config)?, self.client().json);
         let (state, result) = match self.action {
-            None => (take(daemon, true).await?, Ok(())),
+            None | Some(Action::Status(_)) => (take(daemon, true).await?, Ok(())),
             Some(Action::Enable(args)) => change::enable(daemon, args).await?,
             Some(Action::Disable { vms, .. }) => change::disable(daemon, vms).await?,
             Some(Action::Pause(_)) => change::pause(daemon).await?,

@@ -74,6 +74,13 @@ pub(super) async fn run(daemon: &Daemon, args: &UnprotectArgs) -> Result<(), Fai
             print(&format!("Deleted the {}.{}", title(one), points.unwrap_or_default()))?;
         }
     }
+    let opted_in = crate::failover::take(daemon, false).await.map(|it| it.vms).unwrap_or_default();
+    for vm in opted_in.iter().filter(|vm| changed.replicas.iter().any(|it| it.id == vm.id)) {
+        let name = legible::name(&vm.name);
+        remark(&format!(
+            "warning: {name} cannot fail over without a replica; protect it again, or run `lifeboat failover disable {name}`"
+        ));
+    }
     fail_with(&changed.failures, Code::ProtectFailed)
 }
 

@@ -136,7 +136,7 @@ pub async fn withdraw(config: &Config) -> Result<(), String> {
     while !order(config, orders.clone()).await?.report.promises.is_empty() {
         if Instant::now() >= deadline {
             return Err("neither the arbiter nor the recovering hosts answer, so VMs may still fail over unattended; \
-                 restore a link, or start the daemon and run `lifeboat unfence` for them"
+                 start the daemon again, and restore a link or run `lifeboat unfence` for them"
                 .into());
         }
         sleep(4 * POLL).await;

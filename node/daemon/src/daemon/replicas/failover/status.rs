@@ -65,7 +65,7 @@ fn judge(
     age_ms: Option<Option<u64>>,
 ) -> (State, Option<Problem>) {
     let waits = |why: &dyn std::fmt::Display| {
-        (State::Blocked, Some(blocked(vm.host.as_deref().unwrap_or("HOST"), why)))
+        (State::Blocked, Some(blocked(vm.host.as_deref().unwrap_or_default(), why)))
     };
     let works = |why: Option<String>| (State::Recovering, why.map(Problem::other));
     let (refusal, fencing) =
@@ -73,6 +73,9 @@ fn judge(
     match (stage, age_ms) {
         (Stage::Watching(Some(Obstacle::Paused)) | Stage::Lost(Some(Obstacle::Paused)), _) => {
             (State::Paused, None)
+        }
+        _ if vm.host.is_none() => {
+            unarmed("no host has it; if it was deleted, run `lifeboat failover disable` for it")
         }
         (Stage::Watching(Some(why)) | Stage::Lost(Some(why @ Obstacle::Alive(_))), _) => {
             unarmed(why)
