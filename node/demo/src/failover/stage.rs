@@ -101,8 +101,9 @@ impl Stage {
     pub(super) fn power_off(&mut self, site: &str) -> anyhow::Result<()> {
         let hosts = self.cluster.hosts().iter().filter(|it| it.site == site);
         for name in Vec::from_iter(hosts.map(|it| it.name.clone())) {
-            self.watchdog_of[&name].abort();
+            // A guard that outlived its watchdog would withdraw from its leases.
             self.cluster.kill_host(&name)?;
+            self.watchdog_of[&name].abort();
         }
         // The emulator accepts connections for dead hosts too, which a recovery takes for a sign of power.
         self.cluster.kill_wan();
