@@ -69,6 +69,7 @@ enable_failover a1 db --max-data-loss 1m
 blackout b1 c1
 history+=', stop a1'
 eventually expect_history db "$history"
+eventually expect_state a1 db 'shut off'
 expect_start_refused a1 db
 lifeboat unfence db --yes
 history+=', start a1'
