@@ -246,7 +246,9 @@ async fn an_aborted_migration_leaves_the_guest_running_at_the_source_only() {
     assert_eq!(world.destination.state(), State::Incoming);
     assert_eq!(world.destination.host.capacity().memory_free, 96 * MIB, "it is accounted for");
     let job = world.source.host.outgoing(&vm()).expect("live").expect("under way");
-    assert!(job.progress().remaining > 0 && job.progress().sent >= 4 * MIB);
+    // The source counts bytes after it has written them, so the relay can be ahead.
+    world.source.until("it has counted them", |_| job.progress().sent >= 4 * MIB).await;
+    assert!(job.progress().remaining > 0);
     job.abort("it was aborted on request");
     assert_eq!(world.source.job_error().await.as_deref(), Some("it was aborted on request"));
     drop(relay);
