@@ -1,13 +1,9 @@
 //! The one way to get a VM's permit without its holder: poll all members that are not excused, and journal a generation.
 //!
 //! `recover`, `unfence`, `resolve`, `--declare-dead` and a manager's failover differ only in whom they excuse.
-//! A recovery defines the VM after its generation is durable:
-//!
-//! | Power fails | Afterwards |
-//! |---|---|
-//! | Before the generation | Nothing has changed |
-//! | Before the VM is defined | The recovery is marked as abandoned. It can be repeated, or the former owner takes the VM back |
-//! | After that | `recover` boots the VM when it is repeated |
+
+mod checks;
+mod recovery;
 
 use alloc::{boxed::Box, collections::BTreeSet, vec::Vec};
 use core::{ops::Deref, time::Duration};
@@ -15,7 +11,6 @@ use core::{ops::Deref, time::Duration};
 use super::{
     Permits, State,
     frame::{Objection, Purpose},
-    guests::FRESH_AFTER_LISTS,
     ledger::Recovering,
     migrations::Stage,
     record::{Fate, Member},
@@ -23,16 +18,14 @@ use super::{
 };
 use crate::{
     effects::Effects,
-    ids::{EvacuationId, NodeId, VmId},
+    ids::{NodeId, VmId},
     output::NoticeKind,
     owner_terms::{Cause, Progress, Recovery, RecoveryOrder, Refusal, texts},
-    time::{Instant, milliseconds},
+    time::Instant,
 };
 
 /// Time for all hosts to answer, and to notice the loss.
 const AGREED_WITHIN: Duration = Duration::from_secs(60);
-/// A recovered VM that has not booted by then may be evacuated as it is.
-const BOOTS_WITHIN: Duration = Duration::from_secs(30);
 /// How long one host is asked for a seat, before the next is.
 const LENDS_WITHIN: Duration = Duration::from_secs(4);
 /// How long a VM is held with [`crate::ownership::Facts::starts_without_peers`].
@@ -97,186 +90,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             || self.stored(vm).is_some_and(|it| it.recovering.is_some())
     }
 
-    /// Whether a paused copy may be older than its disks, and must boot from them instead.
-    pub(super) fn has_stale_guest(&self, vm: VmId) -> bool {
-        self.stored(vm).and_then(|it| it.recovering.as_ref()).is_some_and(|it| it.has_stale_guest)
-            && self.state.legs.contains_key(&vm)
-    }
-
-    fn is_silent(&self, now: Instant, host: NodeId) -> bool {
-        !self.is_up(now, host) || self.inventory.is_unavailable(now, host)
-    }
-
-    fn silent(&self, now: Instant) -> BTreeSet<NodeId> {
-        self.others().filter(|host| self.is_silent(now, *host)).collect()
-    }
-
-    /// A host that is reachable is asked, whatever the operator has said of it.
-    fn excused(&self, now: Instant, vm: VmId, terms: &Terms) -> BTreeSet<NodeId> {
-        let is_proved = |host| self.state.excuses.get(&vm).is_some_and(|it| it.contains(&host));
-        let is_excused = |host: &NodeId| {
-            terms.lost.contains(host) && !self.is_up(now, *host)
-                || terms.without.contains(host) && self.is_silent(now, *host)
-        };
-        self.others()
-            .filter(is_excused)
-            .filter(|it| !terms.needs_evidence || is_proved(*it))
-            .collect()
-    }
-
-    /// Whether a recovery is about to boot the VM here. A migration would take it away shut off.
-    pub(crate) fn is_about_to_boot(&self, now: Instant, vm: VmId) -> bool {
-        self.own_note(vm).is_some_and(|it| it.awaits_boot)
-            && self.state.unbooted.get(&vm).is_none_or(|at| now.since(*at) < BOOTS_WITHIN)
-    }
-
     fn polling(&self, vm: VmId) -> Option<&Takeover> {
         match self.state.attempts.get(&vm)? {
             Attempt::Polling(takeover) => Some(takeover),
             _ => None,
-        }
-    }
-
-    /// The VMs whose takeovers need evidence.
-    pub(crate) fn unattended(&self) -> impl Iterator<Item = VmId> {
-        let vms = self.state.attempts.keys().copied();
-        vms.filter(|vm| self.polling(*vm).is_some_and(|it| it.terms.needs_evidence))
-    }
-
-    /// The hosts that an operator has confirmed not to recover the VM, while the takeover here needs that.
-    pub(crate) fn waived(&self, now: Instant, vm: VmId) -> BTreeSet<NodeId> {
-        let ordered = self.polling(vm).filter(|it| !it.is_automatic && !it.terms.needs_evidence);
-        let Some(Takeover { terms, .. }) = ordered else { return BTreeSet::new() };
-        let takers = self.leases.report().promises.iter().map(|it| it.taker);
-        self.excused(now, vm, terms)
-            .into_iter()
-            .chain(takers.filter(|it| !self.is_member(*it)))
-            .collect()
-    }
-
-    /// The members with a seat that take part in a takeover.
-    fn witnesses(&self, vm: VmId, excused: &BTreeSet<NodeId>) -> impl Iterator<Item = Member> {
-        self.record(vm)
-            .seated()
-            .filter(move |it| !excused.contains(&it.host) && !self.is_gone(vm, *it))
-    }
-
-    /// A host that could start the VM after a boot, and would hear of a takeover from nobody.
-    fn uninformed(
-        &self,
-        vm: VmId,
-        excused: &BTreeSet<NodeId>,
-        taker: Option<Member>,
-    ) -> Option<NodeId> {
-        let is_absent = |host: &NodeId| excused.contains(host) || !self.is_member(*host);
-        let seated = self.record(vm).seated().map(|it| it.host);
-        let has_witness =
-            !self.state.facts.is_removed && self.witnesses(vm, excused).next().is_some();
-        let unheard =
-            seated.chain(excused.iter().copied()).find(is_absent).filter(|_| !has_witness);
-        let starts_nothing = self.has_permit(vm) && self.runs(vm);
-        let is_safe = starts_nothing || self.is_promised(vm, taker);
-        unheard.or(self.unconverted(vm).find(is_absent).filter(|_| !is_safe))
-    }
-
-    /// Whether release 0.2.0 asks the taker after a boot. It promises that only to a standby that the owner has
-    /// accepted, and the promise lasts until that standby's recovery has booted. Without a `taker`, any host may be one.
-    fn is_promised(&self, vm: VmId, taker: Option<Member>) -> bool {
-        let record = self.record(vm);
-        let is_promised = |it: Member| {
-            self.notes(vm).of(it).is_some_and(|note| match record.is_newest(it) {
-                true => record.sole_newest() == Some(it) && (note.awaits_boot || note.is_abandoned),
-                false => note.is_standby,
-            })
-        };
-        match taker {
-            Some(taker) => is_promised(taker) && self.is(vm, Rules::has_ordinary_seat),
-            None => record.seated().any(is_promised),
-        }
-    }
-
-    /// The hosts with a seat that may still follow release 0.2.0.
-    fn unconverted(&self, vm: VmId) -> impl Iterator<Item = NodeId> {
-        let released = self.record(vm).seated().filter(|it| it.is_released());
-        released
-            .map(|it| it.host)
-            .filter(|it| !self.state.ledger.has_acknowledged(*it, self.local.me))
-    }
-
-    /// What forbids a takeover by any host, as far as this one knows. `taker`'s own copy does not.
-    fn check(
-        &self,
-        now: Instant,
-        vm: VmId,
-        terms: &Terms,
-        taker: Option<Member>,
-    ) -> Result<(), Refusal> {
-        // A removed host has nobody to ask, and the VM may have gone on to any member.
-        if self.state.facts.is_removed && !terms.runs_nowhere {
-            return Err(Refusal::Removed);
-        }
-        let (excused, name) = (self.excused(now, vm, terms), |host| self.host_name(vm, host));
-        for host in self.holders(vm).filter(|it| Some(*it) != taker).map(|it| it.host) {
-            match (terms.lost.contains(&host), excused.contains(&host) || !self.is_member(host)) {
-                (true, true) => {}
-                (true, false) => return Err(Refusal::Alive(name(host))),
-                (false, _) => return Err(Refusal::Elsewhere(name(host))),
-            }
-        }
-        let silent =
-            self.others().filter(|host| !excused.contains(host) && !self.is_up(now, *host));
-        let silent = self.host_names(vm, silent);
-        if !silent.is_empty() {
-            return Err(Refusal::Silent(silent));
-        }
-        match self.uninformed(vm, &excused, taker).filter(|_| !terms.is_not_held) {
-            Some(host) => Err(Refusal::NotHeld(name(host))),
-            None => Ok(()),
-        }
-    }
-
-    pub(crate) fn check_recovery(
-        &self,
-        now: Instant,
-        order: &RecoveryOrder,
-    ) -> Result<(), Refusal> {
-        self.check(now, order.vm, &Terms::of(order), None)
-    }
-
-    /// What forbids stopping the instance on a reachable `host` for a recovery, or would forbid that recovery afterwards.
-    pub(crate) fn check_replacement(
-        &self,
-        now: Instant,
-        order: &RecoveryOrder,
-        host: NodeId,
-    ) -> Result<(), Refusal> {
-        let (vm, excused) = (order.vm, self.excused(now, order.vm, &Terms::of(order)));
-        let name = |host| self.host_name(vm, host);
-        let silent = self
-            .others()
-            .filter(|it| !self.is_up(now, *it) && (*it == host || !excused.contains(it)));
-        let silent = self.host_names(vm, silent);
-        let mut holders = self.holders(vm).map(|it| it.host).chain(self.running_on(now, vm));
-        let refusals = [
-            self.state.facts.is_removed.then_some(Refusal::Removed),
-            (!self.is_ready()).then_some(Refusal::NotReady),
-            (!silent.is_empty()).then_some(Refusal::Silent(silent)),
-            holders.find(|it| *it != host).map(|it| Refusal::Elsewhere(name(it))),
-            self.is_taking_over(vm).then(|| Refusal::Recovering(name(self.local.me))),
-            self.state.legs.get(&vm).map(|_| Refusal::Migrating(name(self.local.me))),
-        ];
-        refusals.into_iter().flatten().next().map_or(Ok(()), Err)
-    }
-
-    pub(super) fn refusal(&self, vm: VmId, from: NodeId, objection: Objection) -> Refusal {
-        let name = |host| self.host_name(vm, host);
-        match objection {
-            Objection::Holds => Refusal::Elsewhere(name(from)),
-            Objection::Migrating => Refusal::Migrating(name(from)),
-            Objection::TakingOver => Refusal::Recovering(name(from)),
-            Objection::Reaches(host) => Refusal::Alive(name(host)),
-            Objection::NotYet => Refusal::Silent([name(from)].into()),
-            Objection::Unacknowledged(host) => Refusal::Unacknowledged(name(host)),
         }
     }
 
@@ -385,59 +202,12 @@ impl Permits<'_, &mut State> {
         }
     }
 
-    /// `evacuations` have yet to move the VM. `copied_at`: when a migration's copy here was last known to be current.
-    pub(crate) fn recover(
-        &mut self,
-        now: Instant,
-        order: &RecoveryOrder,
-        evacuations: Vec<(EvacuationId, u64)>,
-        copied_at: Option<Instant>,
-    ) -> Result<(), Refusal> {
-        let (vm, to) = (order.vm, self.local.directory.name(self.local.me));
-        self.check_recovery(now, order)?;
-        match self.state.legs.get(&vm) {
-            Some(leg) if leg.stage.is_incoming() && order.lost.contains(&leg.peer) => {}
-            // The VM has left for a host that is lost, and only its replica is here.
-            Some(leg) if self.listed(vm).is_none() && order.lost.contains(&leg.peer) => {}
-            Some(_) => return Err(Refusal::Migrating(to)),
-            None if self.listed(vm).is_some() => return Err(Refusal::Elsewhere(to)),
-            None => {}
-        }
-        let copy_age_ms =
-            copied_at.filter(|_| !order.shares_disks).map(|at| milliseconds(now.since(at)));
-        let (name, from, data_age_ms) =
-            (order.name.clone(), order.from.clone(), copy_age_ms.or(order.data_age_ms));
-        let recovery = Recovery { vm, name, from, to, epoch: 0, data_age_ms, evacuations };
-        self.begin_takeover(now, vm, Cause::Recovered, Terms::of(order))?.recovery =
-            Some((recovery, order.boots, order.shares_disks));
-        Ok(())
-    }
-
-    /// Makes the recovery that has just begun depend on evidence.
-    pub(crate) fn rest_on_evidence(&mut self, vm: VmId) {
-        if let Some(Attempt::Polling(takeover)) = self.state.attempts.get_mut(&vm) {
-            takeover.terms.needs_evidence = true;
-        }
-    }
-
     /// A takeover waits for a lease no longer than for an answer.
     pub(super) fn await_lease(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
         let is_over = |it: &Takeover| it.is_automatic || now.since(it.since) >= AGREED_WITHIN;
         if self.polling(vm).is_some_and(is_over) {
             self.refuse(vm, Refusal::NoLease, fx);
         }
-    }
-
-    /// The driver will define nothing more.
-    pub(crate) fn end_recovery(&mut self, vm: VmId, fx: &mut Effects) {
-        match self.state.attempts.get(&vm) {
-            Some(Attempt::Defining) => {
-                _ = self.state.attempts.insert(vm, Attempt::Ended(self.state.guests.lists()))
-            }
-            Some(Attempt::Polling(_)) => self.refuse(vm, Refusal::NotHere, fx),
-            _ => {}
-        }
-        self.state.reviewed_at = None;
     }
 
     /// An operator has confirmed that the VM runs on no unreachable host.
@@ -712,38 +482,5 @@ impl Permits<'_, &mut State> {
             note.is_abandoned = false;
             takeover.uncommitted.into_iter().for_each(|it| note.add(Recovery { epoch, ..it }));
         });
-    }
-
-    pub(super) fn note_unbooted(&mut self, now: Instant, vm: VmId) {
-        match self.own_note(vm).is_some_and(|it| it.awaits_boot) {
-            true => _ = self.state.unbooted.entry(vm).or_insert(now),
-            false => _ = self.state.unbooted.remove(&vm),
-        }
-    }
-
-    fn advance_recovery(&mut self, vm: VmId, fx: &mut Effects) {
-        let Some(Recovering { recovery, boots, .. }) =
-            self.stored(vm).and_then(|it| it.recovering.clone())
-        else {
-            return;
-        };
-        let lists = self.state.guests.lists();
-        let attempt = self.state.attempts.entry(vm).or_insert(Attempt::Ended(lists));
-        let has_ended = matches!(attempt, Attempt::Ended(at) if lists >= *at + FRESH_AFTER_LISTS)
-            && !self.has_stale_guest(vm);
-        let can_resume = self.is_active(vm) && !self.has_stale_guest(vm);
-        if self.listed(vm).is_some() && (can_resume || !self.state.legs.contains_key(&vm)) {
-            self.state.attempts.remove(&vm);
-            self.write_note(vm, fx, |note| {
-                note.awaits_boot = boots;
-                note.add(recovery);
-            });
-        } else if has_ended {
-            self.state.attempts.insert(vm, Attempt::Refused(Refusal::NotHere));
-            self.write_note(vm, fx, |note| note.is_abandoned = true);
-        } else {
-            return;
-        }
-        self.change(vm, fx, |stored| stored.recovering = None);
     }
 }
