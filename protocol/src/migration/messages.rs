@@ -387,8 +387,7 @@ impl Migrations<'_, &mut State> {
                     true => Some(Answer::Kept),
                     // The asker's copy may be newer than the disks that were taken over. The record will tell it.
                     false if self.permits.has_taken_over(vm) => None,
-                    false => answer_without_record(offline, copy, outgoing)
-                        .filter(|it| *it != Answer::Gone || !self.permits.has_permit(vm)),
+                    false => answer_without_record(offline, copy, outgoing),
                 }
             } else if let Some(arrival) = self.state.arrivals.by_id(id) {
                 let nothing = arrival.has_no_guest(copy);
@@ -404,13 +403,15 @@ impl Migrations<'_, &mut State> {
                 None
             } else if copy == Copy::Running {
                 Some(Answer::Settled)
+            } else if self.has_closed_arrival(id, copy) {
+                Some(Answer::Settled)
             } else {
                 self.take_without_record(id, copy, fx)
             };
             self.state.unknown_commits.remove(&vm);
             let is_idle =
                 self.state.departures.get(vm).is_none() && self.state.arrivals.get(vm).is_none();
-            if offline && is_idle && answer == Some(Answer::Gone) {
+            if offline && is_idle && answer == Some(Answer::Gone) && !self.permits.has_permit(vm) {
                 // No attempt is left that would remove its definition.
                 fx.out(Output::Forget { id });
                 self.note_stale_definition(id, fx);
@@ -476,6 +477,14 @@ impl Migrations<'_, &mut State> {
         let departure = step::restored(now, id, record, fx);
         departure.persist(fx);
         self.state.departures.insert(departure);
+    }
+
+    /// Whether a VM that does not run came with this migration, whose end the source has lost from its journal.
+    fn has_closed_arrival(&self, id: MoveId, copy: Copy) -> bool {
+        let stays_paused = self.state.unknown_commits.get(&id.vm) == Some(&(id, false));
+        (copy == Copy::ShutOff || copy == Copy::Paused && stays_paused)
+            && self.permits.has_received(id)
+            && self.permits.has_taken(id.vm)
     }
 
     /// Takes a committed copy although the journal here was lost. The source repeats the commit until the VM runs.

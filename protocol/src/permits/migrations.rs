@@ -154,10 +154,13 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         !self.is_enabled() || is_adopted && self.has_taken(vm)
     }
 
-    /// Whether the source of this host's arrival has lost its journal, and with it the permit.
+    /// Whether the source of this host's arrival has lost its journal, or the part of it that has the migration.
+    /// A source that knows of the migration says that it has a copy until the handover is over.
     pub(crate) fn has_source_lost_permit(&self, vm: VmId) -> bool {
-        let source = self.stored(vm).and_then(|it| it.migration);
-        source.is_some_and(|(_, it, _)| self.notes(vm).is_replaced(it)) && !self.has_permit(vm)
+        let (source, notes) = (self.stored(vm).and_then(|it| it.migration), self.notes(vm));
+        let has_forgotten =
+            |it| notes.is_replaced(it) || notes.of(it).is_some_and(|it| !it.has_copy);
+        source.is_some_and(|(_, it, _)| has_forgotten(it)) && !self.has_permit(vm)
     }
 
     pub(crate) fn has_permit(&self, vm: VmId) -> bool {

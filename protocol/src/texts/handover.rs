@@ -45,8 +45,8 @@ texts! {
     Claimed { node: &'a str } => "{node} also runs it, so `virsh destroy` one instance",
     AwaitsPermit { source: &'a str } => "this host has not got its permit from {source}",
     PermitLost { source: &'a str } =>
-        "{source} has lost its journal, and cannot hand over the permit; `lifeboat unfence` on this \
-         host takes the VM over",
+        "{source} has lost its record of this migration, and cannot hand over the permit; \
+         `lifeboat unfence` on this host takes the VM over",
     AwaitsRepeatedCommit { source: &'a str } =>
         "this daemon restarted and is waiting for {source} to repeat its commit",
     NoCopyThere { to: &'a str } [CopyLost] =>

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use lifeboat_sim_net::r#virtual::{
-    World,
-    scenario::{self, Spec},
+    Ended, World,
+    scenario::{self, FaultKind, Spec, VmState},
     sweep,
 };
 
@@ -46,6 +46,23 @@ fn no_world_fails_again() {
     for (path, spec) in worlds("") {
         let outcome = sweep::run_spec(&spec).unwrap();
         assert_eq!(outcome.failure, None, "{}: {}", path.display(), spec.scenario.about);
+    }
+}
+
+/// No check objects to a migration that stays open after its VM has arrived.
+#[test]
+fn a_migration_ends_however_many_writes_its_source_loses() {
+    let text = include_str!("../../../tests/regressions/source-loses-end-of-migration.toml");
+    let mut spec = scenario::parse_spec(text).unwrap();
+    for state in [VmState::ShutOff, VmState::Paused, VmState::Running] {
+        for lost in 1..20 {
+            spec.scenario.vms[0].state = state;
+            let FaultKind::LyingDisk { writes, .. } = &mut spec.scenario.faults[0].kind else {
+                panic!("the first fault is another");
+            };
+            *writes = lost;
+            assert_eq!(World::from_spec(&spec).unwrap().run(), Ended::Done, "{state:?}, {lost}");
+        }
     }
 }
 
