@@ -481,8 +481,8 @@ impl Migrations<'_, &mut State> {
 
     /// Whether a VM that does not run came with this migration, whose end the source has lost from its journal.
     fn has_closed_arrival(&self, id: MoveId, copy: Copy) -> bool {
-        let stays_paused = self.state.unknown_commits.get(&id.vm) == Some(&(id, false));
-        (copy == Copy::ShutOff || copy == Copy::Paused && stays_paused)
+        matches!(copy, Copy::ShutOff | Copy::Paused)
+            && !self.permits.has_adopted_copy(id.vm)
             && self.permits.has_received(id)
             && self.permits.has_taken(id.vm)
     }
