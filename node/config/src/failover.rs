@@ -191,6 +191,17 @@ impl fmt::Display for Arbiter {
     }
 }
 
+/// Why this host cannot use a fence agent for `host`.
+pub fn why_not_fenced(config: &Config, host: &str) -> Option<&'static str> {
+    match config.node(host) {
+        None => Some("there is no such host"),
+        Some(it) if it.site != config.own_node().site || host == config.name => {
+            Some("a host fences only the others of its site")
+        }
+        Some(_) => None,
+    }
+}
+
 impl Config {
     /// Reads the sections from [`Config::file`] and the shared settings.
     #[doc(hidden)]

@@ -220,6 +220,19 @@ fn systemd_is_told_of_its_beginning_and_its_end() {
 }
 
 #[test]
+fn validate_warns_of_fence_entries_that_cannot_work() {
+    let lone = Lone::new();
+    let sound = fs::read_to_string(lone.path("lifeboat.toml")).expect("a configuration");
+    let missing = lone.path("missing");
+    let fence = format!("[[fence]]\nhost = 'nobody'\nagent = '/bin/sh'\noptions = {missing:?}");
+    fs::write(lone.path("lifeboat.toml"), format!("{sound}\n{fence}\n")).expect("written");
+    let (code, text) = lone.lifeboat(&["validate"]);
+    assert_eq!(code, Some(0), "{text}");
+    assert!(text.contains("no such host") && text.contains("missing does not exist"), "{text}");
+    assert!(!text.contains("/bin/sh"), "{text}");
+}
+
+#[test]
 fn a_typo_in_the_file_neither_hides_nor_ends_a_running_daemon() {
     let mut lone = Lone::new();
     assert_eq!(lone.lifeboat(&["validate"]).0, Some(0));

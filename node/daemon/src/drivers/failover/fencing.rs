@@ -10,7 +10,10 @@ use tokio::{
 };
 
 use super::{Driver, Topic, agent, lock};
-use crate::{config::NodeConfig, problem};
+use crate::{
+    config::{NodeConfig, failover::why_not_fenced},
+    problem,
+};
 
 /// Long enough for a lost packet.
 const KERNEL_ANSWERS_WITHIN: Duration = Duration::from_millis(3500);
@@ -84,13 +87,10 @@ impl Driver {
     /// Asks each agent for the power state. `reachable`: the hosts that are known to be on.
     pub(crate) async fn test_agents(&self, reachable: &BTreeSet<String>) {
         let setup = self.setup();
-        let (me, site) = (&setup.config.name, &setup.config.own_node().site);
-        let test = async |host: &String, agent| match setup.config.node(host) {
-            None => Some("there is no such host".to_owned()),
-            Some(it) if it.site != *site || host == me => {
-                Some("a host fences only the others of its site".into())
-            }
-            Some(_) => match agent::is_on(agent, host).await {
+        let me = &setup.config.name;
+        let test = async |host: &String, agent| match why_not_fenced(&setup.config, host) {
+            Some(why) => Some(why.to_owned()),
+            None => match agent::is_on(agent, host).await {
                 Ok(false) if reachable.contains(host) => {
                     Some("it reports that running host as off".into())
                 }
