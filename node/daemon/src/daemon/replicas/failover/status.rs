@@ -24,6 +24,7 @@ use crate::{
 };
 
 const LISTED_WITHIN: Duration = Duration::from_secs(3);
+const NO_OWNER: &str = "no host has it; if it was deleted, run `lifeboat failover disable` for it";
 
 /// The response to [`Request::Failover`].
 #[derive(Serialize, Deserialize)]
@@ -38,8 +39,10 @@ fn unarmed(why: impl std::fmt::Display) -> (State, Option<Problem>) {
 
 fn describe(node: &Node, vm: VmId, choice: &OptIn) -> FailoverVm {
     let view = node.owner_view(vm);
+    let host = view.as_ref().and_then(|it| Some(it.owners.first()?.0.clone()));
     let (state, problem) = match node.failover_settings().is_paused {
         true => (State::Paused, None),
+        false if host.is_none() => unarmed(NO_OWNER),
         false => unarmed(
             "no reachable host could recover it; check its replica with `lifeboat replicas`",
         ),
@@ -47,7 +50,7 @@ fn describe(node: &Node, vm: VmId, choice: &OptIn) -> FailoverVm {
     FailoverVm {
         id: vm.to_string(),
         name: view.as_ref().map_or_else(|| vm.to_string(), |it| it.name.clone()),
-        host: view.and_then(|it| Some(it.owners.first()?.0.clone())),
+        host,
         to: None,
         max_data_loss_s: choice.max_data_loss.as_secs(),
         fence_only: !choice.uses_leases,
@@ -74,9 +77,7 @@ fn judge(
         (Stage::Watching(Some(Obstacle::Paused)) | Stage::Lost(Some(Obstacle::Paused)), _) => {
             (State::Paused, None)
         }
-        _ if vm.host.is_none() => {
-            unarmed("no host has it; if it was deleted, run `lifeboat failover disable` for it")
-        }
+        _ if vm.host.is_none() => unarmed(NO_OWNER),
         (Stage::Watching(Some(why)) | Stage::Lost(Some(why @ Obstacle::Alive(_))), _) => {
             unarmed(why)
         }
