@@ -401,9 +401,7 @@ impl Migrations<'_, &mut State> {
             } else if self.permits.is_bypassed(id, self.local.me) {
                 // The record ends the source's migration.
                 None
-            } else if copy == Copy::Running {
-                Some(Answer::Settled)
-            } else if self.has_closed_arrival(id, copy) {
+            } else if copy == Copy::Running || self.has_closed_arrival(id, copy) {
                 Some(Answer::Settled)
             } else {
                 self.take_without_record(id, copy, fx)

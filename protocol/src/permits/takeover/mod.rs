@@ -13,7 +13,7 @@ use super::{
     frame::{Objection, Purpose},
     ledger::Recovering,
     migrations::Stage,
-    record::{Fate, Member},
+    record::{Fate, Generation, Member},
     rules::{Asks, Part, Rules},
 };
 use crate::{
@@ -109,6 +109,21 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         }
     }
 
+    /// Whether the VM is shut off here, and its only rival is a post-copy migration that has left nothing at its
+    /// destination. No other migration of Lifeboat admits a guest. Both ends share the disks, so these are the newest.
+    fn has_lost_post_copy(&self, vm: VmId) -> bool {
+        let (me, record) = (self.me(), self.record(vm));
+        let mut rivals = record.newest().filter(|(it, _)| *it != me).peekable();
+        let is_lost = |(it, generation): (Member, Generation)| {
+            generation.cause.is_none()
+                && generation.migration.is_some_and(|id| id.source == me.host)
+                && self.notes(vm).of(it).is_some_and(|note| !note.has_copy)
+        };
+        let is_own = record.is_newest(me)
+            && record.entry(me).generation.is_some_and(|it| it.cause.is_some());
+        is_own && !self.is_active(vm) && rivals.peek().is_some() && rivals.all(is_lost)
+    }
+
     /// A takeover that excuses nobody, or only as the configuration confirms.
     fn automatic(&self, now: Instant, vm: VmId) -> Option<Terms> {
         let (me, record, notes) = (self.me(), self.record(vm), self.notes(vm));
@@ -132,6 +147,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             record.seated().any(is_replaced)
         } else if self.listed(vm).is_none() || self.state.legs.contains_key(&vm) {
             false
+        } else if self.has_lost_post_copy(vm) {
+            true
         } else if record.is_newest(me) {
             // The other side of a conflict has been undefined. Its disks may be newer, so only an operator starts this one.
             let is_undefined = |it| {
