@@ -390,7 +390,7 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
 #[test]
 fn lease_walks_hold_and_reach_every_kind_of_failover() {
     let mut marks = std::collections::BTreeSet::new();
-    for seed in (0..250).chain([5587, 8074, 16093, 321425]) {
+    for seed in (0..250).chain([5587, 8074, 16093, 321425, 392268]) {
         let walk = ownership::lease_walk(seed, false);
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
         marks.extend(walk.marks);

@@ -151,6 +151,7 @@ impl World {
 
     pub(super) fn take_steps(&mut self, host: Name, steps: Vec<(u64, VmId, Step)>) {
         for (write, _, step) in steps {
+            self.check_opt_in(host, &step);
             match write {
                 // The commit of a live migration overtakes the journal.
                 0 if matches!(

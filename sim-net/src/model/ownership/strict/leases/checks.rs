@@ -5,7 +5,7 @@ use std::time::Duration;
 use lifeboat_protocol::{
     Instant,
     failover::{Obstacle, Stage},
-    ownership::trace::{Member, Number, Step},
+    ownership::trace::{Action, Member, Number, Step},
     vm::Copy,
 };
 
@@ -188,13 +188,17 @@ impl World {
         }
     }
 
+    /// Call it when a host takes the step. Later settings cannot recall its journal write.
+    pub(in super::super) fn check_opt_in(&mut self, host: Name, step: &Step) {
+        if step.action == Action::TakeOver && self.is_unattended(host) && !self.is_opted_in(host) {
+            self.fail(Rule::OnlyOptedIn, format!("{host:?} recovers it"));
+        }
+    }
+
     /// Call it before the takeover counts as done.
     pub(in super::super) fn check_takeover(&mut self, host: Name, step: &Step) {
         if !self.is_unattended(host) {
             return;
-        }
-        if !self.is_opted_in(host) {
-            self.fail(Rule::OnlyOptedIn, format!("{host:?} recovers it"));
         }
         let is_vouched = self.at(host).watch.is_vouched;
         if let Some(last) = self.leases().history.takeover.filter(|_| is_vouched) {
