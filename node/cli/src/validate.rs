@@ -18,7 +18,7 @@ pub(super) fn run(file: &Path) -> Result<(), Failure> {
     print(&format!("{} is valid. Hosts per site: {}", file.display(), sites.join(", ")))
 }
 
-/// These are no errors, because the daemon starts with them.
+/// These are only warnings, because the daemon starts with them.
 fn warn_of_fences(config: &Config) -> Result<(), Failure> {
     for (host, agent) in config.failover()?.fences {
         let paths = [agent.program, agent.options].into_iter();

@@ -28,7 +28,7 @@ lose_site() { # SYNC
 
 has_stopped() { tripped b1 || [[ $(state b1 "$vm") == running ]]; }
 
-# The host has forgotten the promises of the lost one, so its failover is blocked.
+# After its boot, the host may lack the proof for a failover. An operator then recovers the VM.
 is_recovered() {
     [[ $(state b1 "$vm") == running ]] || lifeboat_at b1 recover "$vm" --from A --source-is-off
     runs_with b1 "$vm" 2
