@@ -15,7 +15,7 @@ const RULES: &[(&str, &str)] = &[
     ),
     (
         "daemon/gate/",
-        "lifeboat_protocol::ids lifeboat_protocol::ownership lifeboat_hypervisor::VmId lifeboat_hypervisor::preflight::Finding lifeboat_hypervisor::libvirt::check_start lifeboat_hypervisor::libvirt::remove_bitmaps lifeboat_hypervisor::libvirt::written_disks lifeboat_hypervisor::replicas::LocalDisk",
+        "lifeboat_protocol::ids lifeboat_protocol::ownership lifeboat_hypervisor::VmId lifeboat_hypervisor::preflight::Finding lifeboat_hypervisor::optional lifeboat_hypervisor::replicas::LocalDisk",
     ),
     ("daemon/guard/", "config drivers::clock drivers::membership lifeboat_protocol"),
     ("daemon/guard/client.rs", "drivers::carrier::own_program"),
@@ -75,7 +75,10 @@ const RULES: &[(&str, &str)] = &[
     ("cli/status.rs", "lifeboat_protocol::wire"),
     ("cli/status/differences.rs", "lifeboat_hypervisor::preflight::Finding"),
     // `doctor` also works without a daemon.
-    ("cli/doctor.rs", "drivers::preflight::ports lifeboat_hypervisor::preflight"),
+    (
+        "cli/doctor.rs",
+        "drivers::preflight::ports lifeboat_hypervisor::preflight lifeboat_hypervisor::optional::HAS_LIBVIRT",
+    ),
     // `cleanup` runs after the daemon has stopped.
     ("cli/cleanup.rs", "drivers::hypervisor::withdraw lifeboat_hypervisor::withdrawal"),
     // `join` runs before this host has a daemon.

@@ -210,7 +210,7 @@ async fn check_hypervisor(kind: &HypervisorKind) -> Option<Finding> {
         HypervisorKind::Embedded { socket } => {
             (vec![socket.clone()], "start `lifeboat embedded-hypervisor`")
         }
-        HypervisorKind::Libvirt { .. } if !cfg!(feature = "libvirt") => {
+        HypervisorKind::Libvirt { .. } if !lifeboat_hypervisor::optional::HAS_LIBVIRT => {
             let fix = "install the package, or build with `--features libvirt`";
             return Some(Finding::blocker(
                 Code::LibvirtUnsupported.name(),

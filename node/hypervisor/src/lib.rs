@@ -28,6 +28,8 @@ pub mod fuzz;
 pub mod guests;
 #[cfg(feature = "libvirt")]
 pub mod libvirt;
+#[doc(hidden)]
+pub mod optional;
 pub mod points;
 pub mod policy;
 pub mod preflight;

@@ -204,9 +204,8 @@ fn is_free(gate: &Gate, vm: &str) -> bool {
     };
     let id = guarded.iter().find(|(_, it)| it.name == vm).map(|(id, _)| *id);
     let may_be_held = match id {
-        #[cfg(feature = "libvirt")]
         Some(id) => gate.holds(id, vm),
-        _ => id.is_some() || exposed.contains(vm),
+        None => exposed.contains(vm),
     };
     !may_be_held && !gate.refused().contains_key(vm)
 }

@@ -21,7 +21,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lifeboat_hypervisor::{preflight::Finding, replicas::LocalDisk};
+use lifeboat_hypervisor::{optional, preflight::Finding, replicas::LocalDisk};
 use lifeboat_protocol::{codes::Code, ids::VmId, ownership::Fence};
 
 pub use self::{formats::Guarded, starts::Domain, stops::Stamp};
@@ -63,29 +63,18 @@ impl Gate {
     }
 
     /// Removes the dirty bitmaps of a VM that has no QEMU. A failure must not keep it from starting.
-    #[cfg_attr(not(feature = "libvirt"), expect(unused_variables))]
     pub fn remove_bitmaps(&self, definition: &str, is_starting: bool) {
-        #[cfg(feature = "libvirt")]
-        let _ =
-            lifeboat_hypervisor::libvirt::remove_bitmaps(&self.state_dir, definition, is_starting);
+        let _ = optional::remove_bitmaps(&self.state_dir, definition, is_starting);
     }
 
     /// Why the VM's disks are not fit for a start from this definition.
-    #[cfg_attr(not(feature = "libvirt"), expect(unused_variables))]
     pub fn check_disks(&self, definition: &str) -> Option<String> {
-        #[cfg(feature = "libvirt")]
-        return lifeboat_hypervisor::libvirt::check_start(&self.state_dir, definition);
-        #[cfg(not(feature = "libvirt"))]
-        None
+        optional::check_start(&self.state_dir, definition)
     }
 
     /// The files and devices that a definition lets its guest write to.
-    #[cfg_attr(not(feature = "libvirt"), expect(unused_variables))]
     pub fn written_disks(definition: &str) -> Vec<LocalDisk> {
-        #[cfg(feature = "libvirt")]
-        return lifeboat_hypervisor::libvirt::written_disks(definition);
-        #[cfg(not(feature = "libvirt"))]
-        Vec::new()
+        optional::written_disks(definition)
     }
 
     /// A finding if VMs depend on the gate, and libvirt would not find its script at `hook`.

@@ -58,7 +58,6 @@ impl Gate {
     }
 
     /// Whether the VM's start would be refused. Changes nothing.
-    #[cfg(feature = "libvirt")]
     pub fn holds(&self, vm: VmId, name: &str) -> bool {
         !matches!(self.fence(&Domain { name: name.to_owned(), id: Some(vm) }), Ok(None))
     }

@@ -6,6 +6,10 @@ use std::{
     process::Command,
 };
 
+use anyhow::Context;
+use lifeboat_carrier::broker::{Limits, serve};
+use lifeboat_hypervisor::optional;
+
 use crate::config::{Config, HypervisorKind};
 
 /// `None` if the carrier has nothing to give up, or nothing to protect.
@@ -17,7 +21,7 @@ pub fn command(config: &Config) -> Option<Command> {
         config.moves_dir(),
         images(config),
     ]);
-    (cfg!(feature = "libvirt") && rustix::process::geteuid().is_root()).then_some(command)
+    (optional::HAS_LIBVIRT && rustix::process::geteuid().is_root()).then_some(command)
 }
 
 /// The directory with a link to each image that the carrier may read.
@@ -26,26 +30,18 @@ pub(crate) fn images(config: &Config) -> PathBuf {
 }
 
 /// Returns when the carrier has exited.
-#[cfg(feature = "libvirt")]
 pub fn run(uri: &str, socket: &Path, moves: PathBuf, images: PathBuf) -> anyhow::Result<()> {
-    use lifeboat_carrier::broker::{Limits, serve};
-    use lifeboat_hypervisor::libvirt::{LibvirtConfig, filter_migration};
     /// A migration's id begins with its VM's UUID.
     const UUID_BYTES: usize = 36;
 
-    let libvirt = LibvirtConfig::at(uri);
-    let limits = Limits::new(socket, vec![moves, libvirt.run_directory.join("lifeboat")], images);
+    let libvirt = optional::libvirt(uri).context("this lifeboat was built without libvirt")?;
+    let limits = Limits::new(socket, vec![moves, libvirt.run_directory().join("lifeboat")], images);
     serve(limits, move |id, source| {
         let vm = id
             .get(..UUID_BYTES)
             .and_then(|it| it.parse().ok())
             .ok_or(std::io::ErrorKind::InvalidInput)?;
-        filter_migration(&libvirt, vm, source)
+        libvirt.filter_migration(vm, source)
     });
     Ok(())
-}
-
-#[cfg(not(feature = "libvirt"))]
-pub(crate) fn run(_: &str, _: &Path, _: PathBuf, _: PathBuf) -> anyhow::Result<()> {
-    anyhow::bail!("this lifeboat was built without libvirt")
 }
