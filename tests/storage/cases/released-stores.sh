@@ -1,46 +1,6 @@
 #!/bin/bash
-# A host starts on all that release 11e0f5e7 had stored. It gives the same answers, every recovery point has its
+# A host starts on all that release 0.2.0 had stored. It gives the same answers, every recovery point has its
 # contents, and a VM with UEFI and a TPM boots from the oldest one.
 . "$(dirname "$0")/../lib/case.sh"
-recorded=$(readlink -f "$lib/../../compat/stores-11e0f5e7")
-lab_up A=a1 B=b1
-state_dir=$(host_path b1 /var/lib/lifeboat)
-
-tar -xzf "$recorded/b1/files.tar.gz" -C "$(host_path b1 /)"
-tar -cC "$recorded/b1" --exclude={./{boot,fences}.json,'*.gz',./{web,lost}.xml} . | tar -xkC "$state_dir"
-gzip -dc "$recorded/b1/journal.redb.gz" >"$state_dir/journal.redb"
-# The records identify each image by its inode, which no copy can keep.
-on b1 python3 "$recorded/renumber" /var/lib/lifeboat "$IMAGES"
-for vm in web lost; do virsh_at b1 define "$recorded/b1/$vm.xml"; done
-settle
-lab power-cut b1
-# The daemon's clock says that the recording has just ended, because points and definitions expire.
-ended=$(jq '[.points[].time_ms] | max / 1000 | floor + 120' "$recorded/answers/points.json")
-boot_with_clock b1 "$(printf %+d $((ended - EPOCHSECONDS)))"
-
-# Every recorded key is there, with a value of the same type, and with the same value where FILTER selects it.
-answers_as_before() { # NAME FILTER COMMAND...
-    # shellcheck disable=SC2016 # These are jq's variables.
-    local shape='[paths as $path | select(getpath($path) != null) | [($path[] | strings), (getpath($path) | type)]] | unique'
-    lifeboat_at b1 "${@:3}" --json >"$WORK/$1.json"
-    expect_equal "$1" "$(jq -cS "$2" "$WORK/$1.json")" "$(jq -cS "$2" "$recorded/answers/$1.json")"
-    expect_equal "missing keys of $1" "$(jq -cs "map($shape) | .[0] - .[1]" "$recorded/answers/$1.json" "$WORK/$1.json")" '[]'
-}
-
-eventually answers_as_before points '[.points[] | [.name, .time]] | sort' points
-eventually answers_as_before owners '[.vms[] | [.name, .owners[].host]] | sort' owners
-eventually answers_as_before replicas '[.replicas[].name] | sort' replicas
-answers_as_before config-show '[.settings[] | [.key, .value, .state]]' config show
-answers_as_before export '.files | length' export db
-says b1 doctor 'tostring | contains("unreadable") | not'
-
-mapfile -t points <"$recorded/checksums"
-expect_equal "recorded points" "${#points[@]}" 5
-for point in "${points[@]}"; do
-    read -r vm time sum <<<"$point"
-    expect_equal "point $time of $vm" "$(point_contents b1 "$vm" "$time")" "$sum  -"
-done
-
-read -r vm time sum <<<"${points[0]}"
-eventually recover_at b1 --from a1 db --at "$time"
-expect_runs_with b1 db 1
+. "$(dirname "$0")/../lib/released-stores.sh"
+start_on_stores_of 11e0f5e7
