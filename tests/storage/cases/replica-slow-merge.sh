@@ -9,7 +9,10 @@ wrap_qemu_img "[[ \$1 != commit || ! -e $SHARED/slow ]] || { rm $SHARED/slow; se
 local_vm a1 db
 start_lifeboat
 protect_once a1 B db
-write_noise a1 db
+# qemu-img sleeps only between extents. It would write a single extent at once, and then make no progress for minutes.
+head -c 256k /dev/urandom >"$SHARED/noise"
+mapfile -t writes < <(seq -f "write -q -s $SHARED/noise %.0fk 256k" 8192 512 24064)
+guest_io a1 db 0 "${writes[@]}"
 remember a1
 touch "$SHARED/slow"
 began=$SECONDS
