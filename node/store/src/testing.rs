@@ -32,19 +32,10 @@ pub fn check<T: Format>(name: &str) -> Vec<T> {
 ///
 /// # Panics
 ///
-/// Unless there is one, and each still has all its values when it is written again.
+/// Unless there is one, and each still has all its values when it is written again. Those of `224fcb66` must too.
 pub fn check_kind<T: Format>() -> Vec<T> {
-    let header = format!(r#"{{"format":"{}","#, T::KIND);
-    let mut records = Vec::new();
-    for path in files_below(&fixtures().join("stores-11e0f5e7")) {
-        let old = fs::read(&path).unwrap();
-        if old.starts_with(header.as_bytes()) {
-            let record = decode::<T>(&old).unwrap();
-            let (before, after) = (fields(&old), fields(&encode(&record).unwrap()));
-            assert!(contains(&after, &before), "{path:?}: {before} became {after}");
-            records.push(record);
-        }
-    }
+    check_recording::<T>("stores-224fcb66");
+    let records = check_recording("stores-11e0f5e7");
     // That release writes `recoveries` only in a cluster with an earlier one.
     assert!(!records.is_empty() || T::KIND == "recoveries", "no {} was recorded", T::KIND);
     records
@@ -60,12 +51,13 @@ pub fn check_optional<T: Format>() {
     check_unreleased::<T>();
 }
 
-/// Checks the fixture of a format that no release has written.
+/// Checks the fixture of a format that `11e0f5e7` did not write, and the records of it that `224fcb66` wrote.
 ///
 /// # Panics
 ///
 /// Unless it opens whole.
 pub fn check_unreleased<T: Format>() {
+    check_recording::<T>("stores-224fcb66");
     let name = format!("stores-v{}/optional/{}.json", T::VERSION, T::KIND);
     let stored = fs::read(fixtures().join(name)).unwrap();
     assert_eq!(json(&encode(&decode::<T>(&stored).unwrap()).unwrap()), json(&stored));
@@ -74,6 +66,22 @@ pub fn check_unreleased<T: Format>() {
 /// A damaged and a newer variant of a file of version 1.
 pub fn unreadable(sound: &str) -> [String; 2] {
     [sound[..sound.len() / 2].to_owned(), sound.replacen(r#""version":1"#, r#""version":99"#, 1)]
+}
+
+/// Returns the records of this kind in a recording. Each must keep all its values when it is written again.
+fn check_recording<T: Format>(recording: &str) -> Vec<T> {
+    let header = format!(r#"{{"format":"{}","#, T::KIND);
+    let mut records = Vec::new();
+    for path in files_below(&fixtures().join(recording)) {
+        let old = fs::read(&path).unwrap();
+        if old.starts_with(header.as_bytes()) {
+            let record = decode::<T>(&old).unwrap();
+            let (before, after) = (fields(&old), fields(&encode(&record).unwrap()));
+            assert!(contains(&after, &before), "{path:?}: {before} became {after}");
+            records.push(record);
+        }
+    }
+    records
 }
 
 fn check_file<T: Format>(path: &Path) -> T {
