@@ -3,7 +3,6 @@
 pub use lifeboat_api::control;
 pub use lifeboat_config::{identity, lifeline, logging};
 pub use lifeboat_daemon::drivers::{host::figures as host_figures, journal, transport};
-#[cfg(feature = "fuzz")]
 pub use lifeboat_daemon::fuzz;
 pub use lifeboat_units as units;
 

@@ -194,3 +194,20 @@ fn the_product_does_not_depend_on_the_simulator() {
         assert!(!product.contains("lifeboat-sim-net"), "{product}");
     }
 }
+
+#[test]
+fn only_the_hypervisor_crate_differs_between_the_builds() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let crates = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
+    let others = crates.chain([root.into()]).filter(|it| !it.ends_with("hypervisor"));
+    let mut pending = Vec::from_iter(others.map(|it| it.join("src")).filter(|it| it.is_dir()));
+    assert!(pending.len() > CRATES.len());
+    while let Some(path) = pending.pop() {
+        if path.is_dir() {
+            pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+        } else if path.extension().is_some_and(|it| it == "rs") {
+            let differs = fs::read_to_string(&path).unwrap().contains("feature = \"");
+            assert!(!differs, "{path:?} tests for a feature; use lifeboat_hypervisor::optional");
+        }
+    }
+}

@@ -1,6 +1,4 @@
 //! What the simulator and the live processes decode, for the fuzzer: bytes in, no panic.
-//!
-//! Compiled only with the cargo feature `fuzz`.
 
 use crate::r#virtual::scenario::{Vm, read_inventory};
 

@@ -7,7 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod compat;
-#[cfg(feature = "fuzz")]
+#[cfg(feature = "simulator")]
 pub mod fuzz;
 #[cfg(feature = "simulator")]
 pub mod model;

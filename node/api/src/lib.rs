@@ -28,7 +28,7 @@ pub mod policy;
 pub mod problem;
 pub mod recovered;
 pub mod replicas;
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
 pub mod samples;
 pub mod savings;
 pub mod settings;

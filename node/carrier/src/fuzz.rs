@@ -1,6 +1,6 @@
 //! What a carrier decodes, for the fuzzer: bytes in, nothing out, no panic.
 //!
-//! Compiled only with the cargo feature `fuzz`. The functions take what would come from a socket
+//! The functions take what would come from a socket
 //! and do what the carrier does with it, short of its effects.
 
 use std::collections::BTreeMap;

@@ -36,7 +36,6 @@ mod decode;
 mod dedup;
 mod disk_pages;
 mod endpoint;
-#[cfg(feature = "fuzz")]
 pub mod fuzz;
 pub mod membership;
 mod moves;

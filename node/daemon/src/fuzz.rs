@@ -1,6 +1,4 @@
 //! What the daemon decodes, for the fuzzer: bytes in, no panic.
-//!
-//! Compiled only with the cargo feature `fuzz`.
 
 use std::path::Path;
 

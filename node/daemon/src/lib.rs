@@ -7,7 +7,6 @@ pub mod arbiter;
 mod compat;
 pub mod daemon;
 pub mod drivers;
-#[cfg(feature = "fuzz")]
 pub mod fuzz;
 pub mod gate;
 pub mod guard;

@@ -194,7 +194,6 @@ fn open(line: &[u8]) -> (Value, Result<Value, Refusal>) {
 }
 
 /// A request as it is written again, if it is one; for the fuzzer.
-#[cfg(feature = "fuzz")]
 pub(crate) fn fuzz_line<R: DeserializeOwned + Serialize>(line: &[u8]) -> Option<Value> {
     let (id, request) = open(line);
     let understood = request.and_then(understand::<R>);

@@ -8,7 +8,6 @@
 pub mod client;
 mod clock;
 pub mod control;
-#[cfg(feature = "fuzz")]
 pub mod fuzz;
 pub mod hypervisor;
 mod lines;

@@ -1,6 +1,4 @@
 //! What hypervisor drivers decode, for the fuzzer.
-//!
-//! Compiled only with the cargo feature `fuzz`.
 
 use crate::{Vm, domain_xml, embedded};
 

@@ -18,12 +18,10 @@ mod vm;
 
 pub mod confinement;
 pub mod embedded;
-// The driver around it needs libvirt; it does not. With both features it is compiled twice.
-#[cfg(feature = "fuzz")]
+// The driver around it needs libvirt; it does not. With libvirt it is compiled twice.
 #[allow(clippy::duplicate_mod)]
 #[path = "libvirt/api/domain_xml.rs"]
 mod domain_xml;
-#[cfg(feature = "fuzz")]
 pub mod fuzz;
 pub mod guests;
 #[cfg(feature = "libvirt")]

@@ -13,7 +13,6 @@
 mod disk;
 mod error;
 pub mod reserve;
-#[cfg(feature = "testing")]
 pub mod testing;
 #[cfg(test)]
 mod tests;

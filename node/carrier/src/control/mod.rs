@@ -6,7 +6,6 @@
 //! goes on. Requests may be repeated and connections re-opened at any time: the carrier keeps its state.
 
 mod client;
-#[cfg(feature = "fuzz")]
 mod fuzz;
 mod line;
 mod message;
@@ -14,9 +13,7 @@ mod savings;
 mod server;
 
 pub use client::{Client, ClientError, Events};
-#[cfg(feature = "fuzz")]
 pub(crate) use fuzz::{fuzz_line, fuzz_seeds};
-#[cfg(feature = "fuzz")]
 pub(crate) use line::{Line, Lines};
 pub use message::{
     AcceptMove, Channel, CloseReason, Compress, Event, GuestState, LimitedBy, LinkStatus,

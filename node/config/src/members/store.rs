@@ -124,7 +124,7 @@ fn path<T: Content>(state_dir: &Path) -> PathBuf {
     state_dir.join(format!("{}.json", T::KIND))
 }
 
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
 pub mod tests {
     use std::fs;
 

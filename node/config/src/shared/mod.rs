@@ -42,7 +42,6 @@ impl Config {
 }
 
 /// Applies any log to the manual's example.
-#[cfg(feature = "fuzz")]
 pub fn fuzz(log: &Log) {
     let local =
         Source::check("/f".as_ref(), include_str!("../../../../docs/lifeboat.toml"), |_, _| {

@@ -28,7 +28,6 @@ mod stopping;
 mod survey;
 mod watchdog;
 
-#[cfg(feature = "fuzz")]
 pub(crate) use start::{directory, timers};
 
 use std::sync::Arc;

@@ -18,7 +18,6 @@
 //! [`memory`] (what executes), [`outgoing`], [`incoming`] and [`wire`] (migration), [`service`]
 //! (the control socket), [`ticker`] (the passing of time).
 
-#[cfg(feature = "fuzz")]
 pub(crate) mod fuzz;
 mod guest;
 mod host;

@@ -40,7 +40,6 @@ mod confine;
 mod disks;
 mod drill;
 mod durable;
-#[cfg(feature = "fuzz")]
 pub(crate) mod fuzz;
 mod guests;
 mod host;

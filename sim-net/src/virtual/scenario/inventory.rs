@@ -40,7 +40,6 @@ impl Inventory {
 }
 
 /// The VMs alone.
-#[cfg(any(test, feature = "fuzz"))]
 pub(crate) fn read(text: &str) -> Result<Vec<(usize, Vm)>, (usize, String)> {
     Inventory::read(text).map(|inventory| inventory.vms)
 }

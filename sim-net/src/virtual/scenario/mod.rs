@@ -15,7 +15,6 @@ mod spec;
 mod trigger;
 
 pub use fault::{Fault, FaultKind};
-#[cfg(feature = "fuzz")]
 pub(crate) use inventory::read as read_inventory;
 pub use operator::Operator;
 pub use protection::Protection;

@@ -80,7 +80,6 @@ impl NutClient {
 }
 
 /// Reads these answers.
-#[cfg(feature = "fuzz")]
 pub(crate) fn fuzz(bytes: &[u8]) {
     futures::FutureExt::now_or_never(read(
         &mut BufReader::new(tokio::io::join(bytes, Vec::new())),

@@ -22,7 +22,6 @@ pub(crate) use self::{
 pub(crate) use signed::{Operator, signing};
 
 /// Decodes bytes as a frame, and as the JSON inside one.
-#[cfg(feature = "fuzz")]
 pub(crate) fn fuzz(bytes: &[u8]) {
     let rpc = rpc::Rpc::new(|_, _| {});
     let compressed = [vec![0], zstd::bulk::compress(bytes, 1).unwrap_or_default()].concat();

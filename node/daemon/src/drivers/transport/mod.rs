@@ -357,7 +357,6 @@ fn listen_error(address: SocketAddr, error: libp2p::TransportError<io::Error>) -
 }
 
 /// Decodes the wrappers of a message.
-#[cfg(feature = "fuzz")]
 pub(crate) fn fuzz(bytes: &[u8]) {
     let mut rest = bytes;
     while let Some(Ok(_)) = futures::FutureExt::now_or_never(streams::Frame::read(&mut rest, 64)) {}

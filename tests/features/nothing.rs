@@ -1,0 +1,3 @@
+//! The only target of this package. See its `Cargo.toml`.
+
+fn main() {}
