@@ -1,5 +1,5 @@
 #!/bin/bash
-# All hosts lose power while they convert the ownership records of the release OLD. The protected VM waits for its standby
+# All hosts lose power while the last one starts on the stores of the release OLD. The protected VM waits for its standby
 # host, then runs once with its data, and can still be recovered.
 . "$(dirname "$0")/../lib/case.sh"
 . "$(dirname "$0")/../lib/releases.sh"
@@ -8,21 +8,24 @@ for host in "${HOSTS[@]}"; do install_release "$host" "$OLD"; done
 local_vm a1 db
 join_cluster
 protect_once a1 B db
+needs_permits() { grep -qs '"needs_permit": *true' "$(host_path "$1" /var/lib/lifeboat/guarded.json)"; } # HOST
+eventually needs_permits a1
 upgrade b1
 upgrade a1
 expect_protected a1 db b1 5
 settle
 
-has_converted() { grep -qs '"needs_permit": *true' "$(host_path "$1" /var/lib/lifeboat/guarded.json)"; }
 stop_daemon a2
 lifeboat_at a2 carrier --stop
 install_release a2 "$new"
 settle
-! has_converted a1 || fail "a1 has converted beside a host of the old release"
+needs_permits a1 || fail "a1 needs no permits beside a host of the old release"
+journal=$(host_path a2 /var/lib/lifeboat/journal.redb)
+touch -r "$journal" "$WORK/stopped"
 start_daemon a2
 deadline=$((SECONDS + PATIENCE))
-until has_converted a1 || has_converted b1; do
-    ((SECONDS < deadline)) || fail "no host converts"
+until [[ $journal -nt $WORK/stopped ]]; do
+    ((SECONDS < deadline)) || fail "a2 does not open its journal"
     sleep 0.005
 done
 blackout a1 b1 a2
@@ -35,7 +38,7 @@ boot_host b1
 eventually expect_only_at a1 db running
 expect_runs_with a1 db 5
 await_cluster
-eventually has_converted b1
+eventually needs_permits b1
 
 expect_protected a1 db b1 6
 lose b1 a1

@@ -23,7 +23,7 @@ episode() { # SOURCE_BINARY DESTINATION_BINARY
     marked=$SECONDS
     eventually has_later_point "$marked"
     sends_memory
-    lose_old a1
+    lose b1 a1
     recover_at b1 --from A
     has_mark b1 "$(disk_of b1 db)" 7
 }

@@ -1,5 +1,5 @@
 #!/bin/bash
-# The release OLD has kept the points of a raw disk as qcow2 images. After an upgrade, the VM boots from one without a copy.
+# The release OLD has kept the points of a raw disk on a whole image. After an upgrade, the VM boots from one without a copy.
 . "$(dirname "$0")/../lib/case.sh"
 . "$lib/points.sh"
 . "$(dirname "$0")/../lib/releases.sh"
@@ -16,7 +16,7 @@ lifeboat recover db --replace --at "${times[2]}" --yes
 eventually has_no_overlay b1 db
 whole_images() { on b1 find "$IMAGES" -name '*.whole-*' -exec qemu-img info --output=json {} ';' | jq -rs 'map(.format) | join(" ")'; }
 has_images() { expect_equal "whole images" "$(whole_images)" "$1"; } # FORMATS
-eventually has_images qcow2
+eventually has_images raw
 
 upgrade b1
 upgrade a1

@@ -19,7 +19,7 @@ oldest=$(contents b1 "$(replica_file b1 db.qcow2)") oldest_time=$(latest_point b
 write_live a1 db 6
 protect db --keep-recent 9
 lifeboat config set replication.ceiling=300Mbit/s
-lose_old a2
+lose b1 a2
 eventually recover_at b1 --from a2
 
 echo "== migrations between the releases"
@@ -46,7 +46,7 @@ await_cluster
 
 echo "== a new host recovers a VM of an old host"
 expect_protected a1 mail b1 3
-lose_old a1
+lose b1 a1
 eventually misses a2 a1
 recover_at b1 --from a1 mail
 expect_runs_with b1 mail 3
@@ -87,6 +87,6 @@ eventually misses a2 a1
 recover_at b1 --from a1 db
 expect_runs_with b1 db 7
 
-echo "== a host of the old release can no longer join"
-expect_exit 1 on a2 "$OLD" join "$(lifeboat_at b1 invite)" --dir "$WORK/newcomer" --site A --name a3 2>"$WORK/refusal"
-expect_output "lacks this cluster's ownership rules" cat "$WORK/refusal"
+echo "== a host of the old release can still join"
+on a2 "$OLD" join "$(lifeboat_at b1 invite)" --dir "$WORK/newcomer" --site A --name a3 --address "$(address a2):7430"
+eventually says b1 status 'any(.hosts[]; .name == "a3")'

@@ -1,15 +1,12 @@
 # Hosts that run the release OLD, and are upgraded one at a time. For the cases that need it.
 
-[[ -n ${OLD:-} ]] || skip "set OLD to the binary from: tests/compat/build-release 11e0f5e7"
+[[ -n ${OLD:-} ]] || skip "set OLD to the binary from: tests/compat/build-release 224fcb66"
 new=$LB
 export CONFINE=no
 # A link, of which each host has its own.
 LB=/etc/lifeboat/release
 install_release() { ln -sfn "$(readlink -e "$2")" "$(host_path "$1" $LB)"; } # HOST BINARY
 reaches() { says "$1" status ".carrier_up and any(.hosts[]; .name == \"$2\" and .state == \"alive\" and .hypervisor_up)"; }
-
-# The old release does not sync all that it writes or removes. The cases power-cut-* test that for the new one.
-lose_old() { settle && lose b1 "$1"; } # HOST
 
 upgrade() { # HOST
     stop_daemon "$1"
