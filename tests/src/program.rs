@@ -12,19 +12,18 @@ use std::{
 use anyhow::{Context, bail};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-/// The program that was built with the same profile as this test.
+/// The program that `LB` names, or else the one that was built with the same profile as this test.
 ///
 /// # Panics
 /// If it has not been built.
 pub fn program() -> PathBuf {
     let test = std::env::current_exe().expect("a running program has a path");
     let profile = test.ancestors().nth(2).expect("tests are built two directories deep");
-    let program = profile.join("lifeboat");
+    let program = std::env::var_os("LB").map_or_else(|| profile.join("lifeboat"), PathBuf::from);
     assert!(
         program.exists(),
         "{} is missing: these tests run the real program, and cargo does not build it for them. \
-         Run `cargo build --release -p lifeboat` first, then `cargo test --release -p \
-         lifeboat-tests`.",
+         Use `tests/check cluster`, which does.",
         program.display()
     );
     program
