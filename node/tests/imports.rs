@@ -27,19 +27,9 @@ const RULES: &[(&str, &str)] = &[
     ("daemon/drivers/replicas/", "lifeboat_replica::round lifeboat_replica::session"),
     ("daemon/drivers/dispatcher.rs", "api::variants"),
     ("daemon/drivers/requests/body.rs", "api::variants"),
-    // Keepalives for the previous release.
-    ("daemon/drivers/transport/streams/", "compat::pings"),
-    // Errors as earlier releases word them.
-    ("daemon/drivers/requests/", "compat::requests"),
-    ("daemon/compat/requests.rs", "api::compat drivers::requests"),
-    // Recovery beside hosts without ownership records.
-    ("daemon/drivers/replicas/", "compat"),
-    ("daemon/daemon/replicas/recover/", "compat::claims compat::recovery"),
-    ("daemon/compat/claims.rs", "drivers::replicas lifeboat_hypervisor"),
-    ("daemon/compat/recovery.rs", "drivers lifeboat_protocol"),
-    // Tests beside hosts that pass a copy for a disk write.
-    ("daemon/daemon/replicas/drill.rs", "compat::drills"),
-    ("daemon/compat/drills.rs", "lifeboat_hypervisor::points"),
+    // Recoveries that releases without ownership records have stored.
+    ("daemon/drivers/replicas/", "compat::claims"),
+    ("daemon/compat/claims.rs", "lifeboat_hypervisor lifeboat_protocol"),
     (
         "config/",
         "lifeboat_protocol::Config lifeboat_hypervisor::preflight lifeboat_hypervisor::confinement",

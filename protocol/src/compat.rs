@@ -6,8 +6,7 @@ pub(crate) mod ownership;
 mod packed;
 #[cfg(test)]
 mod tests;
-pub mod wire_13;
-pub mod wire_14;
+pub(crate) mod wire_13;
 
 /// Part of [`crate::node`].
 pub(crate) mod node {

@@ -108,9 +108,9 @@ pub mod view {
 }
 
 pub use amendment::Adjustment;
-pub use compat::{groups, settled};
 #[doc(hidden)]
-pub use compat::{journal_12, wire_13, wire_14};
+pub use compat::journal_12;
+pub use compat::{groups, settled};
 pub use config::Config;
 pub use directory::Directory;
 pub use ids::{EvacuationId, Incarnation, LinkId, MoveId, NodeId, SiteId, VmId};

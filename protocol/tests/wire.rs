@@ -14,7 +14,6 @@ use lifeboat_protocol::{
     units::BytesPerSec,
     vm::{Copy, Outcome, Policy, RunState, Vm},
     wire::{self, DecodeError},
-    wire_13, wire_14,
 };
 use proptest::prelude::*;
 
@@ -129,21 +128,12 @@ fn golden_heartbeat() {
 }
 
 #[test]
-fn golden_heartbeat_of_version_13() {
-    let bytes = wire::encode(&Message::Heartbeat(heartbeat()));
-    let old = wire_13::down(bytes.clone()).unwrap();
-    assert_eq!(hex(&old), format!("0d{}", &GOLDEN[2..]));
-    assert_eq!(wire::decode(&old), Ok(Message::Heartbeat(heartbeat())));
-    assert_eq!(wire_13::up(old), bytes);
-}
-
-#[test]
-fn golden_heartbeat_of_version_14() {
-    let bytes = wire::encode(&Message::Heartbeat(heartbeat()));
-    let old = wire_14::down(bytes.clone()).unwrap();
-    assert_eq!(hex(&old), format!("0e{}", &GOLDEN[2..]));
-    assert_eq!(wire::decode(&old), Ok(Message::Heartbeat(heartbeat())));
-    assert_eq!(wire_14::up(old), bytes);
+fn the_public_types_of_versions_13_and_14_decode() {
+    let mut bytes = wire::encode(&Message::Heartbeat(heartbeat()));
+    for version in [13, 14] {
+        bytes[0] = version;
+        assert_eq!(wire::decode(&bytes), Ok(Message::Heartbeat(heartbeat())));
+    }
 }
 
 /// Hosts tell each other of these, and keep them in their journals.
@@ -347,7 +337,6 @@ proptest! {
     fn round_trip(message in message()) {
         let bytes = wire::encode(&message);
         prop_assert_eq!(wire::decode::<Message>(&bytes), Ok(message));
-        prop_assert_eq!(wire_13::down(bytes.clone()).map(wire_13::up), Some(bytes));
     }
 
     #[test]

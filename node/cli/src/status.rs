@@ -164,17 +164,22 @@ fn all_problems(status: &Status, peers: &PeerData, standby: &Standby) -> Vec<Pro
     problems.extend(peers.refused_keys.iter().cloned());
     for host in status.hosts.iter().filter(|host| host.name != *own) {
         match host.state.as_str() {
-            "alive" => {}
             _ if let Some(version) = peers.incompatible_wire_versions.get(&host.name) => {
+                let remedy = match *version < wire::VERSION {
+                    true => {
+                        "upgrade it to 0.3.0 first, or stop all daemons and upgrade all hosts together"
+                    }
+                    false => "upgrade this host",
+                };
                 problems.push(problem!(
                     VersionIncompatible,
                     "{} uses wire version {version} and {own} version {}, so they cannot \
-                     communicate; install the same lifeboat version on both",
+                     communicate; {remedy}",
                     host.name,
                     wire::VERSION
                 ));
             }
-            "left" => {}
+            "alive" | "left" => {}
             "unseen" => problems.push(problem!(
                 HostUnreachable,
                 "{} has not been seen yet; {}",
@@ -297,8 +302,8 @@ fn sheet_of_hosts(hosts: &[HostInfo], peers: &PeerData) -> Sheet {
     ]);
     for host in hosts {
         let (state, mood) = match peers.incompatible_wire_versions.contains_key(&host.name) {
-            true if !is_heard(host) => ("incompatible".to_owned(), Mood::Bad),
-            _ => state_of(host),
+            true => ("incompatible".to_owned(), Mood::Bad),
+            false => state_of(host),
         };
         let known = |text: String| if is_heard(host) { text } else { "-".to_owned() };
         let idle = percent(u64::from(host.cpu_free_permille), 1000);
@@ -656,8 +661,13 @@ mod tests {
             problem.text.starts_with("b1 ") && problem.code == Code::VersionIncompatible,
             "{problem}"
         );
+        assert!(problem.text.contains("0.3.0"), "{problem}");
         let text = hosts(&status.hosts, &peers);
         assert!(text.contains("incompatible") && text.trim_end().ends_with("2m"), "{text}");
+
+        // A third host passes its status on.
+        status.hosts[1].state = "alive".to_owned();
+        assert_eq!(problems(&status, &peers), std::slice::from_ref(problem));
     }
 
     #[test]

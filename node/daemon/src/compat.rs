@@ -1,7 +1,3 @@
-//! Converts what hosts of earlier releases send and expect.
+//! Reads what earlier releases have stored.
 
 pub(crate) mod claims;
-pub(crate) mod drills;
-pub(crate) mod pings;
-pub(crate) mod recovery;
-pub(crate) mod requests;

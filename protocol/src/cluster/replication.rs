@@ -139,20 +139,6 @@ pub(crate) fn validate_batch(bytes: &[u8]) -> Result<(), String> {
     records.try_for_each(|record| Replicated::read(record).map(drop))
 }
 
-/// Replaces the body of each record for which `convert` returns one. `None` if the message is no batch with a page.
-pub(crate) fn convert_batch(
-    bytes: &[u8],
-    convert: impl Fn(&[u8]) -> Option<Vec<u8>>,
-) -> Option<Vec<u8>> {
-    let mut batch: Batch = wire::decode_as(FORMAT, bytes).ok()?;
-    for record in &mut batch.page.as_mut()?.records {
-        if let Some(body) = convert(&record.body) {
-            record.body = body;
-        }
-    }
-    Some(wire::encode_as(FORMAT, &batch))
-}
-
 /// Whether a message is for [`Replication::receive`].
 pub(crate) fn is_batch(bytes: &[u8]) -> bool {
     bytes.first() == Some(&FORMAT)

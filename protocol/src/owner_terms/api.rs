@@ -59,6 +59,10 @@ pub struct Facts {
     pub starting: BTreeSet<VmId>,
     /// Whether a manager fences this site's unreachable hosts before it starts their VMs on this one.
     pub trusts_site_fencing: bool,
+    /// The hosts that run, but that this one cannot understand. Nobody can excuse them from a takeover.
+    pub incompatible: BTreeSet<NodeId>,
+    /// The VMs that were recovered without a record, each with a lost host that has not learnt of it.
+    pub unannounced: BTreeSet<(VmId, NodeId)>,
     /// For models: whether to record the steps for [`crate::Node::take_ownership_steps`].
     #[doc(hidden)]
     pub is_traced: bool,
@@ -236,6 +240,8 @@ pub enum Refusal {
     Fenced,
     /// The VM fails over unattended, and this host has no lease for it.
     NoLease,
+    /// This host runs a release that the deciding host cannot ask.
+    Incompatible(String),
 }
 
 /// A VM's ownership, as this host knows it. Hosts are given by name.

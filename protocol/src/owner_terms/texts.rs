@@ -182,6 +182,11 @@ impl fmt::Display for Refusal {
                 "after a boot, {host} could start it without asking any reachable host; make sure that it cannot, and \
                  add --not-held"
             ),
+            Self::Incompatible(host) => write!(
+                f,
+                "{host} is up, but runs a release that cannot be asked whether it has the VM; upgrade it as \
+                 `lifeboat status` says, or power it off"
+            ),
             Self::NotHere => f.write_str("it is not defined on that host; see `lifeboat owners`"),
             Self::NotFenced => f.write_str("it is neither held nor fenced on this host"),
             Self::Unacknowledged(host) => write!(

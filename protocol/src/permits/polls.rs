@@ -70,7 +70,12 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     }
 
     /// What keeps this host from agreeing, apart from news.
-    fn objection(&self, now: Instant, vm: VmId, question: &Question) -> Option<Objection> {
+    fn objection(&self, now: Instant, from: NodeId, question: &Question) -> Option<Objection> {
+        let vm = question.shared.vm;
+        // Without a record, nothing else shows that the copy here is newer than the asker's.
+        let was_recovered = self.state.facts.unannounced.contains(&(vm, from))
+            && self.listed(vm).is_some()
+            && !self.record(vm).has_generation();
         let excused = question.excused.iter().flatten();
         let has_vm = |host: &&NodeId| self.holders(vm).any(|it| it.host == **host);
         let rules = self.stored(vm).map(|it| &it.rules);
@@ -82,7 +87,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             Some(Objection::Migrating)
         } else if self.state.yielding.contains_key(&vm) && !self.is_closed(vm) {
             Some(Objection::NotYet)
-        } else if self.runs(vm) || rules.is_some_and(|it| it.is_busy(false)) {
+        } else if self.runs(vm) || was_recovered || rules.is_some_and(|it| it.is_busy(false)) {
             Some(Objection::Holds)
         } else {
             self.may_start_unseen(vm).then_some(Objection::NotYet)
@@ -173,7 +178,7 @@ impl Permits<'_, &mut State> {
             self.merge(from, &question.shared, fx);
             self.update_note(vm, fx);
             self.make_way(now, from, &question, fx);
-            let objection = self.objection(now, vm, &question).or_else(|| {
+            let objection = self.objection(now, from, &question).or_else(|| {
                 // The hook compares the records itself.
                 let record =
                     if probe::is_hook(id) { self.record(vm) } else { &question.shared.record }

@@ -233,7 +233,7 @@ impl Handler<'_> {
             outage: outage::describe(self.node),
             selections: select::descriptions(self.node),
             daemon_problems: self.problems.iter().cloned().chain(self.failed_restores()).collect(),
-            incompatible_wire_versions: self.transport.incompatible_peers(),
+            incompatible_wire_versions: super::incompatible::hosts(self.node, self.transport),
             differences: agreement::differences(self.node),
             refused_keys: self.rejected_keys.clone(),
         }

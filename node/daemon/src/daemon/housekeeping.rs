@@ -68,6 +68,7 @@ impl Daemon {
         if !self.housekeeping.is_due && began < self.housekeeping.done_at + DUE_AFTER {
             return;
         }
+        self.report_incompatible_hosts();
         if self.hypervisor.has_preflight() {
             self.hypervisor.set_evacuating(self.node.emptied_for(clock::now()).is_some());
             self.hypervisor.clean_up(&self.node);

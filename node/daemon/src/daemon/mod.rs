@@ -12,6 +12,7 @@ mod events;
 mod host_shutdown;
 mod housekeeping;
 mod ids;
+mod incompatible;
 mod infos;
 mod membership;
 mod outage;

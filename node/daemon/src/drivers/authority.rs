@@ -22,24 +22,18 @@ pub(super) enum Need {
     /// The same, or the sender has owned the VM before.
     FormerPart(VmId),
     /// As [`Self::Part`], and the signature if this host lists operators.
-    Recovery(Option<VmId>),
-    /// As a recovery, but a site with no part in the VM cannot know who has one.
-    Announcement(VmId),
+    Recovery(VmId),
 }
 
 impl From<&Request> for Need {
     fn from(request: &Request) -> Self {
         use {Request as R, points::Request as P};
         match request {
-            R::TakeOver { order, .. }
-            | R::TakeOverAt { order, .. }
-            | R::GiveUp(order)
-            | R::GiveUpOf { order, .. } => Self::Recovery(Some(convert::hypervisor_id(order.vm))),
-            R::KeepInstance { vm } => Self::Recovery(Some(convert::hypervisor_id(*vm))),
-            R::MayRecover { vm } => Self::Recovery(Some(*vm)),
-            R::Recover { claim, .. } => Self::Recovery(Some(claim.vm)),
-            R::Claim(claim) => Self::Announcement(claim.vm),
-            R::Withdraw { .. } => Self::Recovery(None),
+            R::TakeOver { order, .. } | R::TakeOverAt { order, .. } | R::GiveUpOf { order, .. } => {
+                Self::Recovery(convert::hypervisor_id(order.vm))
+            }
+            R::KeepInstance { vm } => Self::Recovery(convert::hypervisor_id(*vm)),
+            R::MayRecover { vm } => Self::Recovery(*vm),
             R::SetTerms { vm, .. }
             | R::DeleteReplica { vm, .. }
             | R::NoteTest { vm, .. }
@@ -88,7 +82,9 @@ impl From<&Request> for Need {
             | R::Names { .. }
             | R::Confirm { .. }
             | R::IsRecovering { .. }
-            | R::Claims { .. } => Self::Nothing,
+            | R::Claim {}
+            | R::Withdraw {}
+            | R::Claims {} => Self::Nothing,
         }
     }
 }
@@ -103,9 +99,6 @@ pub(super) async fn check(
     let (me, site) = (&config.name, &config.own_node().site);
     let sender = config.node(from).map_or("", |it| &it.site);
     let need = match need {
-        Need::Announcement(vm) => Need::Recovery(
-            (trust.confine && sites_of(vm, config, service).await?.contains(site)).then_some(vm),
-        ),
         Need::FormerPart(vm) if has_owned(from, vm, service).await => Need::Nothing,
         Need::FormerPart(vm) => Need::Part(vm),
         other => other,
@@ -116,7 +109,7 @@ pub(super) async fn check(
                 "{me} needs the signature of one of its operators for this; give --operator-key, and check both hosts' clocks"
             )
         }
-        Need::Part(vm) | Need::Recovery(Some(vm))
+        Need::Part(vm) | Need::Recovery(vm)
             if trust.confine
                 && sender != site
                 && !sites_of(vm, config, service).await?.contains(sender) =>

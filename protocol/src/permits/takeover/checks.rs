@@ -103,6 +103,12 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             .filter(|it| !self.state.ledger.has_acknowledged(*it, self.local.me))
     }
 
+    /// A host that is heard is not lost, and may take the VM by the rules of its own release.
+    pub(super) fn check_compatible(&self, vm: VmId) -> Result<(), Refusal> {
+        let host = self.others().find(|it| self.state.facts.incompatible.contains(it));
+        host.map_or(Ok(()), |host| Err(Refusal::Incompatible(self.host_name(vm, host))))
+    }
+
     /// What forbids a takeover by any host, as far as this one knows. `taker`'s own copy does not.
     pub(super) fn check(
         &self,
@@ -115,6 +121,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         if self.state.facts.is_removed && !terms.runs_nowhere {
             return Err(Refusal::Removed);
         }
+        self.check_compatible(vm)?;
         let (excused, name) = (self.excused(now, vm, terms), |host| self.host_name(vm, host));
         for host in self.holders(vm).filter(|it| Some(*it) != taker).map(|it| it.host) {
             match (terms.lost.contains(&host), excused.contains(&host) || !self.is_member(host)) {
@@ -150,6 +157,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         order: &RecoveryOrder,
         host: NodeId,
     ) -> Result<(), Refusal> {
+        self.check_compatible(order.vm)?;
         let (vm, excused) = (order.vm, self.excused(now, order.vm, &Terms::of(order)));
         let name = |host| self.host_name(vm, host);
         let silent = self

@@ -338,6 +338,7 @@ impl Permits<'_, &mut State> {
         if !self.record(vm).is_newest(self.me()) || self.record(vm).newest().count() < 2 {
             return Err(Refusal::NoConflict);
         }
+        self.check_compatible(vm)?;
         if !self.has_copy(vm) {
             return Err(Refusal::NotHere);
         }

@@ -1,6 +1,6 @@
 //! Messages between nodes.
 
-use lifeboat_protocol::{Node, message::Message, wire, wire_13};
+use lifeboat_protocol::{Node, message::Message, wire};
 
 use super::Target;
 use crate::world::World;
@@ -16,16 +16,12 @@ fn run(bytes: &[u8]) {
             let written = wire::encode(&message);
             assert_eq!(wire::decode::<Message>(&written).as_ref(), Ok(&message));
         }
-        let _ = Node::validate_message(&wire_13::up(bytes.to_vec()));
-        let _ = wire_13::down(bytes.to_vec());
+        let _ = Node::validate_message(bytes);
     }
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let said = said();
-    let old = said.iter().cloned().filter_map(wire_13::down);
-    let new = said.iter().map(|one| one.strip_prefix(&[wire::VERSION]).unwrap_or(one).to_vec());
-    new.chain(old).collect()
+    said().iter().map(|one| one.strip_prefix(&[wire::VERSION]).unwrap_or(one).to_vec()).collect()
 }
 
 /// What three nodes say in the course of an evacuation, one of each length.

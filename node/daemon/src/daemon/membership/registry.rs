@@ -314,7 +314,7 @@ impl Registry {
                      repeats, run `lifeboat doctor` there"
                 ),
             },
-            Request::Join { knows_permits: false, .. } if self.has_permits => problem!(
+            Request::Join { knows_permits: false, .. } => problem!(
                 RequestRefused,
                 "refused to let the host at {address} join: its release lacks this cluster's ownership rules; \
                  install lifeboat 0.3.0 or later there, and join again"

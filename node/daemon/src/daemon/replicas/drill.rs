@@ -35,7 +35,6 @@ use crate::{
         operations::Results,
         points::{LastTest, Test, TestInfo, TestOutcome, Tests},
     },
-    compat::drills,
     drivers::{
         decider::Decider,
         hypervisor::convert,
@@ -452,7 +451,6 @@ impl<'a> Drill<'a> {
         info.kept = self.request.keep.then(|| legible::name(&plan.copy));
         let booted = self.change(vm, |it| it.stage = Stage::Booted);
         let outcome = tokio::join!(self.check(vm, planned, info), booted).0;
-        // An earlier release takes none.
         if let Ok(screen) = ask(self.client, host, Request::TestConsole { vm }).await
             && let Err(why) = self.operation.put_screen(vm, screen).await
         {
@@ -481,7 +479,6 @@ impl<'a> Drill<'a> {
         loop {
             match ask(self.client, host, Request::CheckTest { vm, knows_unverified: true })
                 .await
-                .map(drills::state_from)
                 .inspect_err(|_| info.kept = None)?
             {
                 TestState::Passed(check) => {

@@ -117,30 +117,6 @@ pub(super) async fn protect(
             let (terms, at_risk) = placing.terms(vm, request.every_s).await?;
             let mut terms = with_points(terms, &request, &group)?;
             terms.may_move = may_move.unwrap_or(terms.may_move);
-            let is_older =
-                |host: &&String| reports.get(*host).is_some_and(|it| it.holdings.is_none());
-            if let Some(host) = [&vm.host, &terms.host]
-                .into_iter()
-                .find(is_older)
-                .filter(|_| terms.retention.count() > 0)
-            {
-                return Err(format!(
-                    "{host} runs a release that keeps one recovery point; upgrade it"
-                ));
-            }
-            let is_released =
-                |host: &&String| reports.get(*host).is_some_and(|it| !it.knows_all_terms);
-            let is_new = terms.has_seed
-                || !terms.excluded.is_empty()
-                || terms.retention.weekly.max(terms.retention.monthly) > 0;
-            let needed = [(&vm.host, is_new || terms.is_paused), (&terms.host, is_new)];
-            if let Some(host) =
-                needed.into_iter().filter(|it| it.1).map(|it| it.0).find(is_released)
-            {
-                return Err(format!(
-                    "{host} runs a release without --seed, --pause, --exclude-disks, --keep-weekly and --keep-monthly; upgrade it"
-                ));
-            }
             let forgotten = forget_outdated_test(client, &reports, vm, &terms).await?;
             let loss = lost_points(client, &reports, vm, &terms).await;
             let (holder, terms) = (terms.host.clone(), Some(terms));
@@ -168,7 +144,6 @@ pub(super) async fn protect(
                 changed
                     .replicas
                     .extend(status.and_then(|it| list::of_source(&vm.host, &it, &reports)));
-                // An earlier release has none.
                 let warnings = ask::<Vec<Finding>>(
                     client,
                     &vm.host,
@@ -336,8 +311,7 @@ async fn remove(
     let mut left = BTreeSet::new();
     // Its own host also notes that it is meant to have no replica.
     let is_concerned = |(host, it): &(&String, &Report)| {
-        **host == vm.host && it.knows_all_terms
-            || it.protected.iter().any(|it| it.protected.vm == vm.id)
+        **host == vm.host || it.protected.iter().any(|it| it.protected.vm == vm.id)
     };
     for (host, _) in reports.iter().filter(is_concerned) {
         let request = Request::SetTerms { vm: vm.id, terms: None, verify: false };

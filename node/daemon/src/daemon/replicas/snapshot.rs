@@ -23,8 +23,6 @@ pub(super) struct Snapshot {
     pub(super) hosts: Vec<NodeView>,
     pub(super) vms: Vec<VmView>,
     pub(super) owners: BTreeMap<VmId, OwnerView>,
-    /// The hosts that are known to keep no ownership records.
-    pub(super) older: BTreeSet<String>,
     /// The names and sites of removed hosts.
     pub(super) former: Vec<(String, String)>,
 }
@@ -33,6 +31,7 @@ pub(super) fn is_reachable(host: &NodeView) -> bool {
     matches!(host.liveness, Liveness::Alive | Liveness::Suspected)
 }
 
+/// The hosts that are known to keep no ownership records. Only a host of release 0.3.0 can pass that on.
 pub(super) fn older(node: &Node) -> BTreeSet<String> {
     let older =
         node.directory().nodes().filter(|(host, _)| node.tracks_owners(*host) == Some(false));
@@ -58,14 +57,7 @@ impl Snapshot {
         let vms = if with_vms { node.vms_view(clock::now()) } else { Vec::new() };
         let owners = with_vms.then(|| node.owners_view()).into_iter().flatten();
         let owners = owners.map(|view| (convert::hypervisor_id(view.vm), view)).collect();
-        Self {
-            me: node.directory().name(node.id()),
-            hosts,
-            vms,
-            owners,
-            older: older(node),
-            former,
-        }
+        Self { me: node.directory().name(node.id()), hosts, vms, owners, former }
     }
 
     /// As it would be after the loss of these hosts.

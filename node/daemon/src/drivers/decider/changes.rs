@@ -10,7 +10,7 @@ use lifeboat_protocol::{
     input::ArrivalEvent,
     leases::{Answer, Finding, Grantor, Inquiry, List, Report, Version, Wishes},
     membership::Liveness,
-    ownership::{Cause, Exposed, Fence, OlderClaim, RecoveryOrder, Refusal, StartKind},
+    ownership::{Cause, Exposed, Fence, RecoveryOrder, Refusal, StartKind},
     view::NodeView,
 };
 use tokio::sync::oneshot;
@@ -87,9 +87,6 @@ changes! { |node, now, calls|
     }
     Retired: fn retired(vm: VmId) -> () {
         node.retired(now, vm)
-    }
-    OlderClaims: fn set_older_claims(from: NodeId, claims: Vec<OlderClaim>) -> () {
-        node.set_older_claims(now, from, claims)
     }
 
     TakeWishes: fn take_wishes() -> Wishes {

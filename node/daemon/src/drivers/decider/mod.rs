@@ -152,6 +152,11 @@ impl Calls {
         self.facts = Some(facts);
     }
 
+    /// `None` without a gate.
+    pub(crate) fn facts(&self) -> Option<&Facts> {
+        self.facts.as_ref()
+    }
+
     /// Has no effect without a gate.
     pub(crate) fn change_facts(&mut self, node: &mut Node, change: impl FnOnce(&mut Facts)) {
         let Some(facts) = &mut self.facts else { return };

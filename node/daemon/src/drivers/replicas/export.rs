@@ -1,6 +1,4 @@
 //! Keeps the definitions of this host's VMs on other hosts.
-//!
-//! Invariant: the gate lists a VM as exposed before its definition goes to a host of an older release.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,10 +6,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use lifeboat_hypervisor::{
-    VmId,
-    replicas::{Definition, Summary},
-};
+use lifeboat_hypervisor::{VmId, replicas::Definition};
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -41,7 +36,7 @@ impl Service {
             news.next_within(GAP, if is_stored { RECONCILE_EVERY } else { GAP }).await;
             is_stored = false;
             let keepers = keepers(&client.config(), &self.reachable.borrow());
-            let definitions = match self.definitions(&client.config()).await {
+            let definitions = match self.definitions().await {
                 Ok(definitions) => definitions,
                 Err(why) => {
                     debug!(%why, "cannot read the VMs' definitions");
@@ -70,10 +65,7 @@ impl Service {
     }
 
     /// A copy that may be out of date is listed without its definition.
-    async fn definitions(
-        &self,
-        config: &Config,
-    ) -> Result<BTreeMap<VmId, Option<Definition>>, RequestError> {
+    async fn definitions(&self) -> Result<BTreeMap<VmId, Option<Definition>>, RequestError> {
         let all = self.driver().definitions().await?;
         let vms: Vec<VmId> = all.iter().map(|(vm, _)| *vm).collect();
         let known = self.decider.read(move |node, now| {
@@ -87,27 +79,11 @@ impl Service {
         });
         let (unsure, tracking) =
             known.await.ok_or_else(|| RequestError::failed("their owners are not known"))?;
-        // An older release recovers these without declaring itself a standby.
-        let protected = self.driver().protected().into_iter().map(|it| it.name);
-        let may_be_shared =
-            |it: &&Summary| config.sites().len() > 1 && it.may_be_shared && !it.is_pinned;
-        let shared =
-            all.iter().filter_map(|(_, it)| Some(&it.as_ref()?.summary)).filter(may_be_shared);
-        let recoverable: Vec<String> = shared.map(|it| it.name.clone()).chain(protected).collect();
-        let has_older = tracking.contains(&Some(false));
-        let changed = self.gatekeeper.change_exposed(
-            unsure.values().flatten().cloned().collect(),
-            move |names| {
-                if has_older {
-                    names.extend(recoverable);
-                } else if tracking == [Some(true)].into() {
-                    names.clear();
-                }
-            },
-        );
-        changed
-            .await
-            .or_else(|error| if has_older { Err(RequestError::failed(error)) } else { Ok(()) })?;
+        // A host that has not been heard may still run a release that recovers VMs without a record.
+        let are_all_recorded = tracking == [Some(true)].into();
+        let unsure_names = unsure.values().flatten().cloned().collect();
+        // After a failure they stay exposed.
+        let _ = self.gatekeeper.narrow_exposed(unsure_names, are_all_recorded).await;
         // A recovery has to boot a VM that was down only for a restart.
         let down = self
             .decider

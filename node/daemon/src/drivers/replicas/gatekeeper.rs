@@ -143,17 +143,16 @@ impl Gatekeeper {
         self.written.lock().await.fences.clone().unwrap_or_default()
     }
 
-    /// Changes the durable list of exposed VMs. `unsure` are those that are still held.
-    pub(super) async fn change_exposed(
+    /// Rewrites the durable list of exposed VMs. With `only_unsure`, it keeps only those that are still held.
+    pub(super) async fn narrow_exposed(
         &self,
         unsure: BTreeSet<String>,
-        change: impl FnOnce(&mut BTreeSet<String>) + Send + 'static,
+        only_unsure: bool,
     ) -> io::Result<()> {
         let (gate, was_unreadable) = (self.gate.clone(), self.is_all_exposed.load(Relaxed));
         let names = spawn_blocking(move || {
             let before = gate.exposed()?;
-            let mut names = before.clone();
-            change(&mut names);
+            let mut names = if only_unsure { BTreeSet::new() } else { before.clone() };
             names.extend(unsure.into_iter().filter(|name| was_unreadable || before.contains(name)));
             if names != before {
                 gate.set_exposed(&names)?;

@@ -65,8 +65,8 @@ pub(crate) struct Listing {
     pub(crate) present: BTreeSet<VmId>,
     /// Each definition with its age.
     pub(crate) definitions: Vec<(Summary, u64)>,
-    /// The recoveries of its VMs that have begun.
-    pub(crate) claims: Vec<Claim>,
+    /// Always empty. Release 0.3.0 requires the key.
+    claims: Vec<Claim>,
 }
 
 pub(super) struct Kept {

@@ -70,12 +70,7 @@ use super::{
     failover,
     requests::{Client, RequestError},
 };
-use crate::{
-    compat::{self, claims::Claims},
-    config::Config,
-    gate::Gate,
-    problem::Problem,
-};
+use crate::{compat::claims, config::Config, gate::Gate, problem::Problem};
 
 /// The name that wraps a [`Request`].
 pub(super) const SERVICE: &str = "standby";
@@ -95,7 +90,6 @@ pub(crate) struct Service {
     meetings: Meetings,
     witness: Arc<Witness>,
     kept: Arc<Kept>,
-    claims: Arc<Claims>,
     notes: Arc<Notes>,
     readings: comparison::Readings,
     sessions: Sessions,
@@ -133,8 +127,9 @@ impl Service {
     ) -> anyhow::Result<Option<(Arc<Self>, Facts)>> {
         let Some(driver) = hypervisor.standby() else { return Ok(None) };
         let gate = Gate::new(&config.state_dir, &config.run_dir);
-        let (gatekeeper, facts) =
+        let (gatekeeper, mut facts) =
             Gatekeeper::open(gate, decider.clone(), node, &driver.protected())?;
+        facts.unannounced = claims::unannounced(&config.state_dir)?;
         let gatekeeper = Arc::new(gatekeeper);
         let service = Self {
             failover: failover::Driver::open(config, decider.clone(), notices.clone(), node)?,
@@ -146,7 +141,6 @@ impl Service {
             decider,
             witness: Arc::default(),
             kept: Arc::new(Kept::new(config.state_dir.join("kept"))),
-            claims: Arc::new(Claims::open(config.state_dir.join("recoveries.json"))?),
             notes: Arc::new(Notes::new(&config.state_dir)),
             sessions: Sessions::default(),
             relays: relay::Relays::default(),
@@ -168,7 +162,6 @@ impl Service {
         let mut tasks = JoinSet::new();
         let (this, client) = (Arc::clone(self), Arc::clone(client));
         tasks.spawn(async move {
-            let reachable = this.reachable.subscribe();
             tokio::join!(
                 this.gatekeeper.watch(),
                 this.failover.run(),
@@ -182,7 +175,6 @@ impl Service {
                 this.recall_policies(&client),
                 this.tend_disks_and_records(),
                 this.delete_superseded_replicas(&client),
-                compat::recovery::import(&client, &this.decider, &this.claims, reachable),
             );
         });
         let this = Arc::clone(self);

@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 
 use super::Decider;
 use crate::{
-    compat,
     drivers::{decider::RECONCILE_EVERY, requests::RequestError},
     test_results::Screen,
 };
@@ -54,8 +53,7 @@ pub(crate) enum Request {
     },
     CheckTest {
         vm: VmId,
-        /// False from release 0.2.0.
-        #[serde(default)]
+        /// Always true. Release 0.3.0 reads it.
         knows_unverified: bool,
     },
     TestConsole {
@@ -89,9 +87,7 @@ pub(super) async fn serve(
             json!(points.start_test(run, vm, kept, at_ms, keep).await?)
         }
         Request::RenewTest { run } => json!(points.renew_test(run)),
-        Request::CheckTest { vm, knows_unverified } => {
-            json!(compat::drills::state_for(points.check_test(vm).await?, knows_unverified))
-        }
+        Request::CheckTest { vm, .. } => json!(points.check_test(vm).await?),
         Request::TestConsole { vm } => {
             let console = points.test_console(vm).await?;
             json!(Screen { png: console.png.map(|it| BASE64.encode(&it)), serial: console.serial })

@@ -12,7 +12,7 @@ use lifeboat_protocol::ownership::RecoveryOrder;
 use serde::{Deserialize, Serialize};
 
 use super::{points, together};
-use crate::{compat::claims::Claim, problem::Problem, test_results::LastTest};
+use crate::{problem::Problem, test_results::LastTest};
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -68,8 +68,6 @@ pub(crate) enum Request {
         kept: Option<Box<Definition>>,
         at_ms: u64,
     },
-    /// To the owner of a VM that is to be recovered: stop and undefine it, and keep its disks.
-    GiveUp(RecoveryOrder),
     /// Does nothing, but is refused unless the sender may recover the VM here.
     MayRecover {
         vm: VmId,
@@ -119,21 +117,13 @@ pub(crate) enum Request {
         vm: VmId,
         terms: Terms,
     },
-    /// This and the following serve [`crate::compat::recovery`]. To every reachable host, before and after a recovery.
-    Claim(Claim),
-    Withdraw {
-        id: u64,
-    },
-    /// To the claim's target. Response: [`Recovered`](super::Recovered).
-    Recover {
-        claim: Claim,
-        kept: Option<Box<Definition>>,
-    },
-    /// From a host that may have been lost, with the claims that it has dealt with. Response: the others about it.
-    Claims {
-        settled: BTreeSet<u64>,
-    },
-    /// As [`Self::GiveUp`], but refused for an instance of a later epoch.
+    /// Release 0.3.0 sends these three for the sake of hosts without ownership records. Their keys are ignored.
+    Claim {},
+    Withdraw {},
+    /// Response: an empty list.
+    Claims {},
+    /// To the owner of a VM that is to be recovered: stop and undefine it, and keep its disks. Refused for an
+    /// instance of a later epoch.
     GiveUpOf {
         order: RecoveryOrder,
         epoch: u64,
@@ -211,10 +201,9 @@ pub(crate) struct Report {
     pub(crate) replicas: Vec<Replica>,
     /// The hosts whose definitions it keeps.
     pub(crate) keeps: BTreeSet<String>,
-    /// `None` from a release that keeps one point.
+    /// `None` if its hypervisor keeps no earlier points.
     pub(crate) holdings: Option<Vec<Holding>>,
-    /// False from release 0.2.0, which would ignore a pause, a seed, and weekly and monthly points.
-    #[serde(default)]
+    /// Always true. Release 0.3.0 reads it.
     pub(crate) knows_all_terms: bool,
     /// The last test of each replica.
     #[serde(default)]
@@ -251,4 +240,22 @@ pub(crate) struct Status {
     pub(crate) time_left_ms: Option<u64>,
     /// The time since its replica was last verified in full.
     pub(crate) verified_age_ms: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_claims_of_the_previous_release_decode() {
+        let claim = json!({"claim": {
+            "id": 7, "vm": "00000000-0000-4000-8000-000000000003", "name": "web", "source": "a1", "target": "b1",
+            "fences": ["a1"], "completed": false,
+        }});
+        assert!(matches!(from_value(claim), Ok(Request::Claim {})));
+        assert!(matches!(from_value(json!({"withdraw": {"id": 7}})), Ok(Request::Withdraw {})));
+        assert!(matches!(from_value(json!({"claims": {"settled": [7]}})), Ok(Request::Claims {})));
+    }
 }

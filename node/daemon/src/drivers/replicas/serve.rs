@@ -5,15 +5,11 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use lifeboat_hypervisor::replicas::Definition;
 use lifeboat_protocol::time::milliseconds;
 use serde_json::{Value, json};
 
-use super::{Recovered, Report, Request, Service, files, kept, lock, points};
-use crate::{
-    compat::{self, claims::Claim},
-    drivers::requests::{Client, RequestError},
-};
+use super::{Report, Request, Service, files, lock, points};
+use crate::drivers::requests::{Client, RequestError};
 
 impl Service {
     /// Serves a request of the host `from`.
@@ -23,8 +19,7 @@ impl Service {
         from: &str,
         request: Request,
     ) -> Result<Value, RequestError> {
-        let (kept, claims, from) =
-            (Arc::clone(&self.kept), Arc::clone(&self.claims), from.to_owned());
+        let (kept, from) = (Arc::clone(&self.kept), from.to_owned());
         let (config, notes) = (client.config(), Arc::clone(&self.notes));
         Ok(match request {
             Request::Report => {
@@ -101,13 +96,7 @@ impl Service {
                 }
                 json!(self.store_sent(from, move |host| kept.keep(host, &definition)).await?)
             }
-            Request::Listing { host } => {
-                let claims = claims.open_for(&host);
-                json!(kept::Listing {
-                    claims,
-                    ..files::blocking(move || kept.listing(&host)).await?
-                })
-            }
+            Request::Listing { host } => json!(files::blocking(move || kept.listing(&host)).await?),
             Request::Fetch { host, vm } => {
                 json!(files::blocking(move || kept.fetch(&host, vm)).await?)
             }
@@ -128,7 +117,6 @@ impl Service {
             }
             Request::Failover { tests_agents } => json!(self.failover_report(tests_agents).await),
             Request::MayRecover { .. } => json!(()),
-            Request::GiveUp(order) => json!(self.give_up(order, u64::MAX).await?),
             Request::GiveUpOf { order, epoch } => json!(self.give_up(order, epoch).await?),
             Request::Operations => self.operations.get().map_or(json!([]), |list| list()),
             Request::IsRecovering { vm } => {
@@ -158,14 +146,8 @@ impl Service {
             }
             Request::KeepInstance { vm } => json!(self.keep_instance(vm).await?),
             Request::Inherit { vm, terms } => json!(self.inherit(client, &from, vm, terms).await?),
-            Request::Claim(claim) => json!(self.store_claim(claim).await?),
-            Request::Withdraw { id } => json!(files::blocking(move || claims.withdraw(id)).await?),
-            Request::Recover { claim, kept } => {
-                json!(self.recover_for_older(claim, kept.map(|it| *it)).await?)
-            }
-            Request::Claims { settled } => {
-                json!(files::blocking(move || claims.about(&from, &settled)).await?)
-            }
+            Request::Claim {} | Request::Withdraw {} => json!(()),
+            Request::Claims {} => json!([]),
         })
     }
 
@@ -178,28 +160,5 @@ impl Service {
         let witness = Arc::clone(&self.witness);
         let stored = files::blocking(move || store(&from).inspect(|_| witness.note_sent(&from)));
         stored.await.inspect(|_| self.decider.announce())
-    }
-
-    async fn store_claim(&self, claim: Claim) -> Result<(), RequestError> {
-        let (claims, is_heard) = (Arc::clone(&self.claims), self.is_reachable(&claim.source));
-        files::blocking(move || claims.store(claim, is_heard)).await
-    }
-
-    /// An older host withdraws its claim after any error, so only a refusal is one.
-    async fn recover_for_older(
-        &self,
-        claim: Claim,
-        kept: Option<Definition>,
-    ) -> Result<Recovered, RequestError> {
-        self.store_claim(claim.clone()).await?;
-        let prospect = self.driver().check_recovery(claim.vm, kept.clone()).await?;
-        let mut order = compat::recovery::order(&claim);
-        (order.boots, order.data_age_ms) = (prospect.summary.is_active, prospect.data_age_ms);
-        match self.take_over(order, kept, None).await {
-            Err(RequestError::OutcomeUnknown(why)) => {
-                Ok(Recovered { prospect: None, failure: Some(why.text) })
-            }
-            result => result,
-        }
     }
 }

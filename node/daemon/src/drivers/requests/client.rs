@@ -59,14 +59,8 @@ impl Client {
         deadline: Instant,
     ) -> Result<T, RequestError> {
         let body = serde_json::to_value(request).map_err(RequestError::failed)?;
-        let response = match Signed::wrap(&body, &self.config().name, host) {
-            None => self.deliver(host, body, deadline).await,
-            Some(signed) => match self.deliver(host, signed, deadline).await {
-                // An earlier release knows no signatures, and needs none.
-                Err(RequestError::Unsupported(_)) => self.deliver(host, body, deadline).await,
-                response => response,
-            },
-        };
+        let signed = Signed::wrap(&body, &self.config().name, host);
+        let response = self.deliver(host, signed.unwrap_or(body), deadline).await;
         let unreadable = |error| {
             RequestError::unknown(format!(
                 "cannot read the answer of {host} ({error}); run the same lifeboat version on both hosts"

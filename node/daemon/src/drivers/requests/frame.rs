@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::RequestError;
-use crate::{compat::requests::sentence, problem::Problem};
+use crate::problem::Problem;
 
 /// Protocol messages start with their wire version instead.
 const TAG: u8 = 0xf1;
@@ -24,7 +24,7 @@ pub(super) enum Frame {
     Response {
         id: u64,
         body: Result<Value, String>,
-        /// The typed form of an error in `body`. Earlier releases neither send nor read it.
+        /// The typed form of an error in `body`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         error: Option<WireError>,
     },
@@ -81,7 +81,7 @@ pub(crate) fn is_frame(bytes: &[u8]) -> bool {
 impl Frame {
     pub(super) fn response(id: u64, result: Result<Value, RequestError>) -> Self {
         let error = result.as_ref().err().map(WireError::from);
-        Self::Response { id, body: result.map_err(|error| sentence(&error)), error }
+        Self::Response { id, body: result.map_err(|error| error.to_string()), error }
     }
 
     pub(super) fn encode(&self) -> io::Result<Vec<u8>> {

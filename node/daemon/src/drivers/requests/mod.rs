@@ -26,5 +26,4 @@ pub(crate) fn fuzz(bytes: &[u8]) {
     let rpc = rpc::Rpc::new(|_, _| {});
     let compressed = [vec![0], zstd::bulk::compress(bytes, 1).unwrap_or_default()].concat();
     drop([bytes, &compressed].map(|it| rpc.receive("a1", it)));
-    crate::compat::requests::error("a1", &"report".into(), &String::from_utf8_lossy(bytes));
 }

@@ -21,7 +21,7 @@ use super::{
     RequestError,
     frame::{Frame, WireError},
 };
-use crate::{compat::requests as compat, problem::Problem};
+use crate::problem::Problem;
 
 /// Interval between repeats of a request.
 const RESEND: Duration = Duration::from_secs(1);
@@ -68,11 +68,10 @@ struct Response {
 }
 
 impl Response {
-    /// `sent` counts the copies of `request`.
-    fn into_result(self, host: &str, request: &Value, sent: u32) -> Result<Value, RequestError> {
+    /// `sent` counts the copies of the request.
+    fn into_result(self, sent: u32) -> Result<Value, RequestError> {
         self.body.map_err(|sentence| {
-            let untyped = || compat::error(host, request, &sentence);
-            match self.error.map_or_else(untyped, RequestError::from) {
+            match self.error.map_or_else(|| RequestError::unknown(sentence), RequestError::from) {
                 RequestError::Refused(problem) if sent > self.skipped.saturating_add(1) => {
                     RequestError::OutcomeUnknown(problem)
                 }
@@ -126,7 +125,7 @@ impl Rpc {
             })?;
             sent += 1;
             if let Ok(response) = timeout(RESEND, &mut response).await {
-                return response.map_err(RequestError::unknown)?.into_result(to, &body, sent);
+                return response.map_err(RequestError::unknown)?.into_result(sent);
             }
             self.peer(to, |peer| {
                 ignored = if peer.frames_received == before { ignored + 1 } else { 0 };

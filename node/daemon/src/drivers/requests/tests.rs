@@ -15,12 +15,7 @@ use super::{
     body,
     frame::Frame,
 };
-use crate::{
-    config::Config,
-    drivers::{policies, replicas},
-};
-
-const DISAGREE: &str = "the hosts' lifeboat versions disagree about checks";
+use crate::{config::Config, drivers::policies};
 
 pub(crate) fn config_of(name: &str, hosts: &[&str]) -> Config {
     let mut text = format!("name = '{name}'\n");
@@ -85,9 +80,8 @@ async fn error_from(peer: impl Fn(u32, u64) -> Option<Value> + Send + 'static) -
     client(peer).call::<Vec<u8>>("b1", request, deadline()).await.unwrap_err()
 }
 
-/// A response as `deba3da` writes it.
-fn untyped(id: u64, sentence: &str) -> Option<Value> {
-    Some(json!({"response": {"id": id, "body": {"Err": sentence}}}))
+fn response(id: u64, error: RequestError) -> Option<Value> {
+    Some(json!(Frame::response(id, Err(error))))
 }
 
 fn timeout() -> HypervisorError {
@@ -98,13 +92,13 @@ fn timeout() -> HypervisorError {
 async fn an_error_keeps_its_type_whatever_its_text_says() {
     for error in [
         RequestError::refused(Code::NoSpace, "the outcome is unknown"),
-        RequestError::failed(format!("{DISAGREE} (unknown variant `claims`)")),
+        RequestError::failed("unknown variant `claims`"),
         RequestError::failed("no VM x [host-unreachable]"),
         RequestError::no_such_request("b1"),
         timeout().into(),
     ] {
         let sent = error.clone();
-        let peer = move |_, id| Some(json!(Frame::response(id, Err(sent.clone()))));
+        let peer = move |_, id| response(id, sent.clone());
         assert_eq!(error_from(peer).await, error);
     }
 }
@@ -126,6 +120,8 @@ async fn only_an_unknown_request_name_is_unsupported() {
 async fn an_answer_that_is_not_understood_leaves_the_outcome_unknown() {
     let wrong_type = |_, id| Some(json!({"response": {"id": id, "body": {"Ok": "text"}}}));
     assert!(matches!(error_from(wrong_type).await, OutcomeUnknown(_)));
+    let untyped = |_, id| Some(json!({"response": {"id": id, "body": {"Err": "it exists"}}}));
+    assert_eq!(error_from(untyped).await, RequestError::unknown("it exists"));
     let newer = |_, id| {
         let error = json!({"kind": "postponed", "code": "new-code", "text": "later"});
         Some(json!({"response": {"id": id, "body": {"Err": ""}, "error": error}}))
@@ -135,52 +131,19 @@ async fn an_answer_that_is_not_understood_leaves_the_outcome_unknown() {
 
 #[tokio::test]
 async fn a_refusal_is_definite_only_if_no_other_copy_can_have_been_served() {
-    let lost = |number, id| untyped(id, "it exists").filter(|_| number > 0);
+    let lost = |number, id| response(id, RequestError::failed("it exists")).filter(|_| number > 0);
     assert_eq!(error_from(lost).await, RequestError::unknown("it exists"));
     let busy = move |number, id| lost(number, id).or(Some(json!({"working": {"id": id}})));
     assert_eq!(error_from(busy).await, RequestError::failed("it exists"));
 }
 
 #[tokio::test]
-async fn the_sentences_of_an_earlier_release_become_typed_errors() {
-    let of = |sentence: String| error_from(move |_, id| untyped(id, &sentence));
-    for name in ["standby", "claims"] {
-        let sentence = format!("{DISAGREE} (unknown variant `{name}`, expected `vm`)");
-        assert_eq!(of(sentence).await, RequestError::no_such_request("b1"));
-    }
-    for reason in ["missing field `settled`", "unknown variant `paused`, expected `off`"] {
-        assert!(matches!(of(format!("{DISAGREE} ({reason})")).await, Refused(_)));
-    }
-    assert_eq!(of(replicas::unsupported().to_string()).await, replicas::unsupported());
-    assert_eq!(of(policies::moved().to_string()).await, policies::moved());
-    assert!(matches!(of(timeout().to_string()).await, OutcomeUnknown(_)));
-}
-
-#[test]
-fn an_earlier_release_gets_the_sentences_that_it_matches() {
-    #[derive(Deserialize)]
-    #[serde(rename_all = "snake_case")]
-    enum Released {
-        Response { body: Result<Value, String> },
-    }
-    let read = |error| {
-        let frame = json!(Frame::response(1, Err(error)));
-        let Released::Response { body } = serde_json::from_value(frame).unwrap();
-        body.unwrap_err()
-    };
-    assert!(read(RequestError::no_such_request("a1")).starts_with(DISAGREE));
-    assert!(read(replicas::unsupported()).ends_with("[request-refused]"));
-    assert!(read(timeout().into()).ends_with("[host-unreachable]"));
-    // With `request-refused`, it would conclude that this host has no claims.
-    assert_eq!(read(RequestError::failed("I/O error")), "I/O error");
-}
-
-#[tokio::test]
 async fn a_policy_change_names_an_older_or_silent_host() {
     for (answers, says) in [(true, "[version-incompatible]"), (false, "stored [host-unreachable]")]
     {
-        let sentence = format!("{DISAGREE} (unknown variant `change_policy`)");
-        let client = client(move |_, id| untyped(id, &sentence).filter(|_| answers));
+        let client = client(move |_, id| {
+            response(id, RequestError::no_such_request("b1")).filter(|_| answers)
+        });
         let change = serde_json::from_str(r#"{"priority": 9}"#).unwrap();
         let stored = policies::change(&client, "b1", VmId([1; 16]), change, deadline()).await;
         let error = stored.unwrap_err();

@@ -46,7 +46,11 @@ use behaviour::build_swarm;
 use driver::Driver;
 use peers::{Pace, PeerTable};
 use queue::{BoundedQueue, Keep};
+pub(crate) use versions::REPORTED_FOR;
 use versions::{Negotiation, Supported};
+
+/// The oldest wire version that this daemon understands.
+pub(crate) const OLDEST_VERSION: u8 = Supported::CURRENT.oldest();
 
 /// A node that may speak to this one.
 #[derive(Debug, Clone, PartialEq, Eq)]

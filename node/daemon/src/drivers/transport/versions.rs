@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-use lifeboat_protocol::{wire, wire_13, wire_14};
+use lifeboat_protocol::wire;
 
 pub(super) const HEADER_BYTES: usize = 4;
 /// The header's layout never changes. Its tag differs from the first byte of every message without a header.
@@ -27,12 +27,12 @@ const ANSWER: u8 = 0;
 /// In place of the version: a bare header that asks for an answer.
 const QUESTION: u8 = 1;
 /// How long a silent peer is still reported as incompatible: longer than any interval between heartbeats.
-const REPORTED_FOR: Duration = Duration::from_secs(30);
-/// The first version with headers. No earlier one can be negotiated.
-const FIRST_NEGOTIATED: u8 = 13;
+pub(crate) const REPORTED_FOR: Duration = Duration::from_secs(30);
+/// The version of release 0.3.0, the oldest release that this one works beside.
+const PREVIOUS_RELEASE: u8 = 15;
 
 const _: () = assert!(
-    wire::VERSION <= FIRST_NEGOTIATED || !Supported::CURRENT.steps.is_empty(),
+    Supported::CURRENT.oldest() <= PREVIOUS_RELEASE,
     "a new wire version needs a step from its predecessor"
 );
 
@@ -51,19 +51,10 @@ pub(super) struct Supported {
 }
 
 impl Supported {
-    pub(super) const CURRENT: Self = Self {
-        newest: wire::VERSION,
-        steps: &[
-            Step {
-                up: |message| wire_14::down(wire_13::up(message)),
-                down: |message| wire_13::down(wire_14::up(message)),
-            },
-            Step { up: |message| Some(wire_14::up(message)), down: wire_14::down },
-        ],
-    };
+    pub(super) const CURRENT: Self = Self { newest: wire::VERSION, steps: &[] };
 
-    fn oldest(self) -> u8 {
-        self.newest - u8::try_from(self.steps.len()).expect("there are fewer steps than versions")
+    pub(super) const fn oldest(self) -> u8 {
+        self.newest - self.steps.len() as u8
     }
 
     fn highest_common(self, theirs: &RangeInclusive<u8>) -> Option<u8> {
@@ -131,9 +122,14 @@ impl Negotiation {
                 steps.iter().try_fold(message.to_vec(), |message, step| (step.up)(message))
             })),
             None => Err(format!(
-                "it supports wire versions {oldest} to {newest}, and this host {} to {}",
+                "it supports wire versions {oldest} to {newest}, and this host {} to {}; {}",
                 self.own.oldest(),
-                self.own.newest
+                self.own.newest,
+                match newest < self.own.oldest() {
+                    true =>
+                        "upgrade it to 0.3.0 first, or stop all daemons and upgrade all hosts together",
+                    false => "upgrade this host",
+                }
             )),
         };
         Decoded { message, reply }

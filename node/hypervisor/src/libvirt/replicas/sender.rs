@@ -55,7 +55,7 @@ impl Sender<'_> {
         }
         let (record, mut task) = (protections.get(manifest.vm).unwrap_or_default(), task.clone());
         task.may_pause &= holding.positions.is_some();
-        // An earlier release would overwrite the blocks that differ without saving them.
+        // Without positions, a verification can neither pause nor be confirmed.
         if holding.positions.is_none() && !record.verification.is_requested() {
             task.verify_bytes = 0;
         }

@@ -81,7 +81,7 @@ pub(crate) struct Recovery {
     /// See [`Recoveries::lost_hosts`].
     pub(crate) lost_hosts: Vec<String>,
     pub(crate) confirmed: Confirmed,
-    /// The hosts that store a [`Claim`].
+    /// Only from release 0.3.0: the hosts that store a [`Claim`].
     pub(crate) witnesses: Vec<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_unattended: bool,
@@ -152,7 +152,7 @@ pub(crate) struct Step {
     pub(crate) claim: Option<Claim>,
 }
 
-/// How a recovery is announced to hosts without ownership records.
+/// How release 0.3.0 announced a recovery to hosts without ownership records. It is kept, and has no effect.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Claim {
     pub(crate) id: u64,

@@ -39,7 +39,6 @@ use super::{
 };
 use crate::{
     api::replicas::RecoveryOutcome,
-    compat::{claims::Claim, recovery::announced},
     drivers::{
         decider::Decider,
         replicas::{Recovered, Request, WORK_WITHIN, ask, lock, points::Request as PointRequest},
@@ -66,7 +65,6 @@ struct Run<'a> {
     returns: Returns<'a>,
     inputs: Inputs,
     signatures: Arc<Signatures>,
-    witnesses: Vec<String>,
     is_unattended: bool,
     turn: tokio::sync::Mutex<()>,
     /// The VMs whose last request has had no definite answer.
@@ -98,7 +96,6 @@ pub(in super::super) async fn run(
         returns: Returns { operation, client, decider },
         signatures: Arc::new(std::mem::take(&mut inputs.signatures)),
         inputs,
-        witnesses: plan.witnesses.clone(),
         is_unattended: plan.is_unattended,
         turn: tokio::sync::Mutex::default(),
         open: Mutex::new(unanswered.filter_map(|it| Some(it.step.as_ref()?.vm)).collect()),
@@ -271,18 +268,12 @@ impl Run<'_> {
     async fn give_up(&self, vm: Vm<'_>, confirmed: Confirmed) -> Result<(), RequestError> {
         let (entry, step) = (&self.entry(vm), vm.step);
         let orders = Orders { entry, step, confirmed: &confirmed, inputs: &self.inputs };
-        match self.ask::<()>(&step.target, orders.may_recover()).await {
-            Ok(()) | Err(RequestError::Unsupported(_)) => {}
-            Err(why) => return Err(why),
-        }
+        self.ask::<()>(&step.target, orders.may_recover()).await?;
         if self.operation.is_resumed() || self.operation.age_ms() > WORK_WITHIN.as_millis() as u64 {
             self.check_point(entry, step).await?;
         }
-        let ([request, older], source) = (orders.give_up(), &entry.info.from);
-        let asked = match self.ask(source, request).await {
-            Err(RequestError::Unsupported(_)) => self.ask(source, older).await,
-            asked => asked,
-        };
+        let source = &entry.info.from;
+        let asked = self.ask(source, orders.give_up()).await;
         asked.map_err(|why| why.map_text(|text| format!("{source} has not given it up: {text}")))
     }
 
@@ -394,8 +385,7 @@ impl Run<'_> {
             info.reasons.extend(failure.iter().map(|why| {
                 failed(format!("it is defined on {}, but did not boot ({why}); fix that, and repeat this command", step.target))
             }));
-            let is_older = step.claim.as_ref().is_some_and(|it| it.is_target_older);
-            (*stage, *is_finished) = (Stage::Booted, failure.is_some() || !info.starts || is_older);
+            (*stage, *is_finished) = (Stage::Booted, failure.is_some() || !info.starts);
             info.outcome = if failure.is_some() { RecoveryOutcome::Failed } else { RecoveryOutcome::Recovered };
         })
         .await;
@@ -408,34 +398,7 @@ impl Run<'_> {
         let is_fixed = self.operation.key().is_none() && !self.signatures.is_empty();
         let take_over = orders
             .take_over(if is_fixed { 0 } else { self.operation.age_ms() }, self.is_unattended);
-        let request = |it| ask::<Recovered>(self.client, &step.target, it, COPIED_WITHIN);
-        let Some(planned) = &step.claim else { return request(take_over).await };
-        let claim = Claim {
-            id: planned.id,
-            vm: step.vm,
-            name: entry.info.name.clone(),
-            source: entry.info.from.clone(),
-            target: step.target.clone(),
-            fences: planned.fences.clone(),
-            completed: false,
-        };
-        let recovery = match planned.is_target_older {
-            true => {
-                let kept = self.inputs.definitions.get(&step.vm).cloned().map(Box::new);
-                Request::Recover { claim: claim.clone(), kept }
-            }
-            false => take_over,
-        };
-        let is_first = planned.is_new && !lock(&self.open).contains(&step.vm);
-        let hosts = Vec::from_iter(&self.witnesses);
-        announced(
-            self.client,
-            &hosts,
-            claim,
-            is_first && !planned.is_target_older,
-            request(recovery),
-        )
-        .await
+        ask(self.client, &step.target, take_over, COPIED_WITHIN).await
     }
 
     async fn await_check(&self, vm: Vm<'_>) {

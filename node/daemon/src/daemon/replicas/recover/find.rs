@@ -16,12 +16,10 @@ use super::{
     Recovery,
 };
 use crate::{
-    compat::claims::Claim,
     drivers::{
         hypervisor::convert,
         preflight::ports,
         replicas::{ANSWER_WITHIN, Request, ask, kept::Listing},
-        requests::RequestError,
     },
     legible, problem,
 };
@@ -35,8 +33,6 @@ pub(super) struct Lost {
     pub(super) kept: Option<Kept>,
     /// Whether its host had it when last heard.
     is_present: bool,
-    /// An earlier recovery of it that older releases know of.
-    pub(super) claim: Option<Claim>,
     pub(super) is_named: bool,
 }
 
@@ -51,7 +47,7 @@ pub(super) struct Kept {
 impl Lost {
     fn new(id: VmId, name: &str, source: &str) -> Self {
         let (name, source) = (legible::name(name), source.to_owned());
-        Self { id, name, source, kept: None, is_present: true, claim: None, is_named: false }
+        Self { id, name, source, kept: None, is_present: true, is_named: false }
     }
 
     pub(super) fn priority(&self, seen: &Snapshot) -> u8 {
@@ -175,9 +171,7 @@ impl Recovery<'_> {
         let mut vms = BTreeMap::<VmId, Lost>::new();
         // The VMs that each host had, by its keeper with the newest list.
         let mut had = BTreeMap::<&str, (u64, BTreeSet<VmId>)>::new();
-        let mut claims = Vec::new();
         for (source, keeper, listing) in self.kept_listings().await? {
-            claims.extend(listing.claims);
             for (summary, age_ms) in listing.definitions {
                 let is_present = listing.present.contains(&summary.vm);
                 let known = vms
@@ -230,26 +224,14 @@ impl Recovery<'_> {
                 (vm.source, vm.is_present) = (source.clone(), true);
             }
         }
-        for claim in claims {
-            if let Some(vm) =
-                vms.get_mut(&claim.vm).filter(|it| it.claim.as_ref().is_none_or(|it| !it.completed))
-            {
-                vm.claim = Some(claim);
-            }
-        }
         Ok(vms.into_values().collect())
     }
 
     /// What each keeper has of each named host.
     async fn kept_listings(&self) -> Result<Vec<(&str, &str, Listing)>, Refusal> {
         let mut all = Vec::new();
-        // The first host that a recovery asks has every claim that any has.
-        let first = self.reports.keys().next();
         for source in &self.from {
-            let keepers = self
-                .reports
-                .iter()
-                .filter(|(host, it)| it.keeps.contains(source) || Some(*host) == first);
+            let keepers = self.reports.iter().filter(|(_, it)| it.keeps.contains(source));
             for (keeper, _) in keepers {
                 match ask(
                     self.client,
@@ -260,7 +242,6 @@ impl Recovery<'_> {
                 .await
                 {
                     Ok(listing) => all.push((&**source, &**keeper, listing)),
-                    Err(RequestError::Unsupported(_)) => {}
                     Err(why) => {
                         return Err(Refusal::NotNow(
                             why.problem().reworded(|why| format!("on {keeper}, {why}")),

@@ -225,7 +225,7 @@ impl<'a> Recovery<'a> {
             replace: self.request.replace,
             lost_hosts: self.from.iter().filter(has_loss).cloned().collect(),
             confirmed,
-            witnesses: self.reports.keys().cloned().collect(),
+            witnesses: Vec::new(),
             is_unattended: matches!(self.mode, Mode::Unattended { .. }),
             vms,
         };
@@ -273,19 +273,13 @@ impl<'a> Recovery<'a> {
         is_due && self.owners(vm).all(|host| self.is_reachable(host))
     }
 
-    fn has_older_hosts(&self) -> bool {
-        self.seen.older.iter().any(|host| self.is_reachable(host))
-    }
-
     fn order(&self, vm: &Lost) -> RecoveryOrder {
         let ids = |hosts: &BTreeSet<String>| hosts.iter().map(|host| NodeId::of(host)).collect();
         let mut order = RecoveryOrder::new(convert::vm_id(vm.id), &vm.name, &vm.source);
         (order.lost, order.without) = (ids(&self.from), ids(&self.without));
         order.lost.retain(|_| !self.request.replace);
-        // Beside an older release, hosts hold every VM that it might recover.
-        order.is_not_held = self.request.not_held
-            || self.request.not_held_vms.contains(&vm.id.to_string())
-            || self.has_older_hosts();
+        order.is_not_held =
+            self.request.not_held || self.request.not_held_vms.contains(&vm.id.to_string());
         order
     }
 
@@ -308,8 +302,8 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    fn step(&self, vm: &Lost, target: &str, order: &RecoveryOrder) -> Result<Step, Vec<Problem>> {
-        Ok(Step {
+    fn step(&self, vm: &Lost, target: &str, order: &RecoveryOrder) -> Step {
+        Step {
             vm: vm.id,
             target: target.to_owned(),
             epoch: self.seen.owners.get(&vm.id).map_or(0, |it| it.epoch),
@@ -319,23 +313,8 @@ impl<'a> Recovery<'a> {
             data_age_ms: order.data_age_ms,
             at_ms: None,
             service: Default::default(),
-            claim: self.claim(vm, target).map_err(|why| vec![failed(why)])?,
-        })
-    }
-
-    /// A source without a record of the VM may run an older release, which learns of a recovery only by its claim.
-    fn claim(&self, vm: &Lost, target: &str) -> Result<Option<record::Claim>, getrandom::Error> {
-        let is_target_older = self.seen.older.contains(target);
-        let is_unrecorded =
-            self.owners(vm.id).next().is_none() && self.seen.host(&vm.source).is_some();
-        let is_needed = self.is_lost(&vm.source) && (self.has_older_hosts() || is_unrecorded);
-        let unfinished = vm.claim.as_ref().filter(|it| !it.completed).map(|it| it.id);
-        if !is_target_older && !is_needed && unfinished.is_none() {
-            return Ok(None);
+            claim: None,
         }
-        let (id, fences) =
-            (unfinished.map_or_else(getrandom::u64, Ok)?, self.lost().cloned().collect());
-        Ok(Some(record::Claim { id, fences, is_new: vm.claim.is_none(), is_target_older }))
     }
 
     /// A stalled operation gives way to this one.
@@ -408,7 +387,7 @@ impl<'a> Recovery<'a> {
             (info.data_age_s, info.starts) =
                 (recorded_age_s(self.decider, vm.id, host).await, true);
             let (kept, point_ms, together) = Default::default();
-            return Ok(Planned { step: self.step(vm, host, &order)?, kept, point_ms, together });
+            return Ok(Planned { step: self.step(vm, host, &order), kept, point_ms, together });
         }
         if let Some((why, is_safe)) = self.whereabouts(vm).filter(|_| !replaces) {
             if is_safe && !vm.is_named {
@@ -430,7 +409,7 @@ impl<'a> Recovery<'a> {
         (order.boots, order.data_age_ms) = (prospect.summary.is_active, prospect.data_age_ms);
         let hosts = [&*host.name, &*vm.source];
         self.check_access(vm, if replaces { &hosts } else { &hosts[..1] }).await?;
-        let step = self.step(vm, &host.name, &order)?;
+        let step = self.step(vm, &host.name, &order);
         // The protocol lets nobody take a VM from a host that it hears.
         if matches!(self.mode, Mode::Ordered) {
             self.check(vm, order, replaces).await?;
@@ -514,7 +493,6 @@ impl<'a> Recovery<'a> {
         let counts = |it: &&VmView| match it.heard {
             _ if Some(&it.host) == owner => true,
             false => !has_record && !self.without.contains(&it.host),
-            true if self.seen.older.contains(&it.host) => true,
             true => !is_migrating(it) && (it.vm.vm.state != RunState::ShutOff || !has_record),
         };
         let listed = self.listings(vm.id).filter(counts).min_by_key(|it| !it.heard);

@@ -34,12 +34,8 @@ impl Orders<'_> {
         Request::MayRecover { vm: self.step.vm }
     }
 
-    /// The request, and its form for a host of release 0.2.0.
-    pub(super) fn give_up(&self) -> [Request; 2] {
-        [
-            Request::GiveUpOf { order: self.order(), epoch: self.step.epoch },
-            Request::GiveUp(self.order()),
-        ]
+    pub(super) fn give_up(&self) -> Request {
+        Request::GiveUpOf { order: self.order(), epoch: self.step.epoch }
     }
 
     /// `later_ms`: the time since the plan.
@@ -65,7 +61,7 @@ pub(super) fn sign(recovery: &Recovery, inputs: &Inputs, key: &Operator, me: &st
         sign(&step.target, orders.take_over(0, recovery.is_unattended));
         if step.replaces {
             sign(&step.target, orders.may_recover());
-            orders.give_up().into_iter().for_each(|request| sign(&entry.info.from, request));
+            sign(&entry.info.from, orders.give_up());
         }
     }
     signatures

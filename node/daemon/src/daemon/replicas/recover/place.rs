@@ -235,9 +235,7 @@ impl<'a> Recovery<'a> {
 
     fn ranked(&self, vm: &Lost) -> Vec<&'a NodeView> {
         let summary = vm.kept.as_ref().map(|kept| &kept.summary);
-        let hosts = self
-            .targets(vm)
-            .filter(|host| vm.claim.as_ref().is_none_or(|it| it.target == host.name));
+        let hosts = self.targets(vm);
         // A VM that was leaving has its last writes in an overlay, and only its replica may have those.
         let site = summary.filter(|_| !self.listings(vm.id).any(is_migrating));
         let site = site.and_then(|it| it.site_of_volumes.as_ref());
@@ -300,21 +298,17 @@ impl<'a> Recovery<'a> {
             );
         }
         let earlier = self.reports.iter().find(|(_, it)| it.holding(vm.id).is_some());
-        if let Some((host, _)) = earlier.filter(|_| holder.is_none() && vm.claim.is_none()) {
+        if let Some((host, _)) = earlier.filter(|_| holder.is_none()) {
             return format!(
                 "it has no replica, but {host} has earlier recovery points; add --at with a time from `lifeboat points`"
             );
         }
-        match (&vm.claim, holder, &vm.kept) {
-            (Some(claim), ..) => format!(
-                "its recovery on {} has begun, and can only be finished there",
-                claim.target
-            ),
-            (_, Some((host, _)), _) => format!(
+        match (holder, &vm.kept) {
+            (Some((host, _)), _) => format!(
                 "its replica is on {host}, and no chosen host can take a copy; add {host} to --to"
             ),
-            (_, _, None) => "no reachable host has its definition or a complete replica".into(),
-            (_, _, Some(kept)) => format!(
+            (_, None) => "no reachable host has its definition or a complete replica".into(),
+            (_, Some(kept)) => format!(
                 "{}, and no reachable host has a complete replica; restore it from a backup; its definition is on {}, as kept/{}/{}.xml in state_dir",
                 if kept.summary.is_pinned {
                     "its policy pins it to its host"

@@ -40,7 +40,7 @@ impl<'a> Recovery<'a> {
             self.reports.get(&host.name)?.replicas.iter().find(|it| it.vm == vm.id)?.age_ms
         };
         let holders = self.seen.reachable().filter_map(|host| Some((age_at(host)?, host)));
-        let newest = holders.min_by_key(|(age_ms, _)| *age_ms).filter(|_| vm.claim.is_none());
+        let newest = holders.min_by_key(|(age_ms, _)| *age_ms);
         let (_, holder) = newest.ok_or_else(Vec::new)?;
         let prospect = self.check_at(vm, holder, kept).await.map_err(|_| Vec::new())?;
         if prospect.findings.iter().any(|it| it.blocks)
@@ -70,9 +70,7 @@ impl<'a> Recovery<'a> {
 
     /// The other hosts of the holder's site that have the memory, best first. Those that later VMs need come last.
     fn neighbours(&self, vm: &Lost, holder: &NodeView, prospect: &Prospect) -> Vec<&'a NodeView> {
-        let hosts = self.targets(vm).filter(|it| {
-            it.site == holder.site && it.id != holder.id && !self.seen.older.contains(&it.name)
-        });
+        let hosts = self.targets(vm).filter(|it| it.site == holder.site && it.id != holder.id);
         let candidate = |host: &NodeView| {
             let replicas = self.reports[&host.name].replicas.iter();
             let later = replicas.filter(|it| self.unplanned.contains(&it.vm));

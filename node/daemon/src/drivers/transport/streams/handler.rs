@@ -5,30 +5,27 @@
 use std::{
     mem,
     task::{Context, Poll},
-    time::Duration,
 };
 
 use futures::{
     AsyncWriteExt, StreamExt,
     channel::mpsc,
-    future::{Either, ready},
+    future::ready,
     stream::{self, BoxStream},
 };
 use libp2p::{
     Stream, StreamProtocol,
-    core::upgrade::{ReadyUpgrade, SelectUpgrade},
-    ping,
+    core::upgrade::ReadyUpgrade,
     swarm::{
         ConnectionHandler, ConnectionHandlerEvent, SubstreamProtocol, handler::ConnectionEvent,
     },
 };
 
-use super::{Frame, HEADER_BYTES, Limits, keepalive};
-use crate::compat::pings;
+use super::{Frame, HEADER_BYTES, Limits};
 
 const PROTOCOL: StreamProtocol = StreamProtocol::new("/lifeboat/stream/1");
 
-type Protocols = SelectUpgrade<ReadyUpgrade<StreamProtocol>, ReadyUpgrade<StreamProtocol>>;
+type Upgrade = ReadyUpgrade<StreamProtocol>;
 type Task = BoxStream<'static, Report>;
 
 #[derive(Debug)]
@@ -36,14 +33,11 @@ pub(crate) enum Report {
     /// Frames can be sent from now on.
     Opened,
     Frame(Frame),
-    /// A peer without these streams has answered a ping.
-    Pong,
 }
 
 pub(crate) struct Handler {
     max_bytes: usize,
     max_queued: usize,
-    keepalive: Duration,
     is_new: bool,
     queue: Option<mpsc::Sender<Frame>>,
     inbound: Option<Task>,
@@ -56,7 +50,6 @@ impl Handler {
             max_bytes: limits.message_bytes + HEADER_BYTES,
             // Half of it is room for keepalives.
             max_queued: limits.in_flight * 2,
-            keepalive: keepalive(limits),
             is_new: true,
             queue: None,
             inbound: None,
@@ -92,14 +85,13 @@ fn without_reports<T>(work: impl Future<Output = T> + Send + 'static) -> Task {
 impl ConnectionHandler for Handler {
     type FromBehaviour = Frame;
     type ToBehaviour = Report;
-    type InboundProtocol = Protocols;
-    type OutboundProtocol = Protocols;
+    type InboundProtocol = Upgrade;
+    type OutboundProtocol = Upgrade;
     type InboundOpenInfo = ();
     type OutboundOpenInfo = ();
 
-    fn listen_protocol(&self) -> SubstreamProtocol<Protocols> {
-        let [preferred, fallback] = [PROTOCOL, ping::PROTOCOL_NAME].map(ReadyUpgrade::new);
-        SubstreamProtocol::new(SelectUpgrade::new(preferred, fallback), ())
+    fn listen_protocol(&self) -> SubstreamProtocol<Upgrade> {
+        SubstreamProtocol::new(ReadyUpgrade::new(PROTOCOL), ())
     }
 
     fn on_behaviour_event(&mut self, frame: Frame) {
@@ -107,21 +99,13 @@ impl ConnectionHandler for Handler {
         self.queue.take_if(|queue| queue.try_send(frame).is_err());
     }
 
-    fn on_connection_event(&mut self, event: ConnectionEvent<'_, Protocols, Protocols>) {
+    fn on_connection_event(&mut self, event: ConnectionEvent<'_, Upgrade, Upgrade>) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(opened) => {
-                self.inbound = Some(match opened.protocol {
-                    Either::Left(stream) => self.read(stream),
-                    Either::Right(stream) => without_reports(pings::answer(stream)),
-                });
+                self.inbound = Some(self.read(opened.protocol));
             }
             ConnectionEvent::FullyNegotiatedOutbound(opened) => {
-                self.outbound = Some(match opened.protocol {
-                    Either::Left(stream) => self.write(stream),
-                    Either::Right(stream) => {
-                        pings::send(stream, self.keepalive).map(|()| Report::Pong).boxed()
-                    }
-                });
+                self.outbound = Some(self.write(opened.protocol));
             }
             _ => {}
         }
@@ -130,7 +114,7 @@ impl ConnectionHandler for Handler {
     fn poll(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<ConnectionHandlerEvent<Protocols, (), Report>> {
+    ) -> Poll<ConnectionHandlerEvent<Upgrade, (), Report>> {
         if mem::take(&mut self.is_new) {
             let protocol = self.listen_protocol();
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });

@@ -54,7 +54,7 @@ impl Streams {
         Self { limits, windows: BTreeMap::new(), actions: VecDeque::new() }
     }
 
-    /// True from one round trip after connecting, unless the peer runs an earlier release.
+    /// True from one round trip after connecting.
     pub(super) fn is_open(&self, connection: ConnectionId) -> bool {
         self.windows.get(&connection).is_some_and(|(_, window)| window.is_open())
     }
@@ -128,7 +128,6 @@ impl NetworkBehaviour for Streams {
                 window.receive(&frame);
                 message = frame.message;
             }
-            Report::Pong => {}
         }
         self.actions.extend(window.due(now).map(|frame| write(peer, connection, frame)));
         self.actions.push_back(ToSwarm::GenerateEvent(Event::Received {
