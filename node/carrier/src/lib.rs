@@ -37,6 +37,7 @@ mod dedup;
 mod disk_pages;
 mod endpoint;
 pub mod fuzz;
+mod in_use;
 pub mod membership;
 mod moves;
 mod pace;
@@ -66,6 +67,8 @@ pub use control::{
     Status, Usage,
 };
 pub use disk_pages::Image;
+#[doc(hidden)]
+pub use in_use::is_in_use;
 pub use moves::attainable_window_bytes;
 #[doc(hidden)]
 pub use priority::PriorityThread;
@@ -100,12 +103,12 @@ pub async fn run_with(
     info!(peer = %identity.peer_id(), %listen, "the carrier is ready");
     let carrier = carrier::Carrier::new(identity, upstream, patience, settings);
     let members = membership::socket(&control_socket);
-    tokio::join!(
-        port::serve(carrier.clone(), hosts, relay, members),
-        control::serve(carrier.clone(), daemons),
-        carrier.expire_cache()
-    );
-    Ok(())
+    let ended = tokio::select! {
+        () = port::serve(carrier.clone(), hosts, relay, members) => "port",
+        () = control::serve(carrier.clone(), daemons) => "control socket",
+        () = carrier.expire_cache() => "cache expiry",
+    };
+    anyhow::bail!("the carrier stops, because a bug has ended its task `{ended}`")
 }
 
 fn cannot_listen(address: SocketAddr) -> String {

@@ -42,7 +42,7 @@ mod vms;
 mod web;
 
 use lifeboat_api::{self as api, control, legible, problem};
-use lifeboat_config::{self as config, identity, lifeline, logging};
+use lifeboat_config::{self as config, identity, lifeline, logging, panics};
 use lifeboat_daemon::{arbiter, daemon, drivers, gate, guard};
 use lifeboat_render as render;
 use lifeboat_units as units;
@@ -59,9 +59,13 @@ use replicas::operation;
 
 use crate::config::DEFAULT_PATH;
 
-/// Parses this process's arguments and runs the command. Exits on a usage error.
+/// Parses this process's arguments and runs the command. Exits on a usage error, and when any task or thread panics.
 pub async fn main() -> ExitCode {
-    let given = args::command().get_matches();
+    run_as_program(args::command().get_matches()).await
+}
+
+async fn run_as_program(given: ArgMatches) -> ExitCode {
+    let _panics = panics::exit_on_panic();
     if !given.subcommand_name().is_some_and(Tool::has_subcommand) {
         let cli = Cli::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
         return run_with(cli, given.subcommand().map(|(_, matches)| matches)).await;

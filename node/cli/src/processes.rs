@@ -1,6 +1,9 @@
 //! The processes that `lifeboat` itself starts: the daemon, its carrier, and the stand-ins of the
 //! demo.
 
+#[cfg(test)]
+mod tests;
+
 use std::{
     path::{Path, PathBuf},
     process,
@@ -21,6 +24,7 @@ use crate::{
     },
     lifeline,
     logging::{self, LogLevel, LogTarget},
+    panics::{self, CrashMark},
 };
 
 /// Runs the daemon of this host. `json`: its log is for a program.
@@ -38,6 +42,7 @@ pub(super) async fn node(config: &Path, json: bool) -> Result<(), Failure> {
     };
     let target = if json { LogTarget::Json } else { config.log.target };
     let _log = logging::init(config.log.level, target)?;
+    CrashMark::of_daemon(&config.run_dir).set_on_panic();
     daemon::run(config).await.map_err(|error| match target {
         LogTarget::Json => logged(error.into()),
         LogTarget::Terminal | LogTarget::Journald => error.into(),
@@ -61,6 +66,7 @@ pub(super) async fn carrier(config: &Path) -> Result<(), Failure> {
     lifeline::hang_on();
     let config = Config::load(config)?;
     let _log = logging::init(config.log.level, config.log.target)?;
+    panics::delay_exit_while(lifeboat_carrier::is_in_use);
     let pid_file = pid_file(&config);
     std::fs::write(&pid_file, format!("{}\n", process::id()))
         .with_context(|| format!("cannot write {}", pid_file.display()))?;
@@ -83,6 +89,7 @@ pub(super) async fn lease_guard(config: &Path) -> Result<(), Failure> {
     lifeline::hang_on();
     let config = Config::load(config)?;
     let _log = logging::init(LogLevel::default(), LogTarget::Terminal)?;
+    CrashMark::of_lease_guard(&config.run_dir).set_on_panic();
     Ok(tokio::task::spawn_blocking(move || crate::guard::run(config))
         .await
         .context("the lease guard failed")??)
@@ -95,6 +102,7 @@ pub(super) fn socket_broker(
     images: PathBuf,
 ) -> Result<(), Failure> {
     let _log = logging::init(LogLevel::Warn, LogTarget::Terminal)?;
+    panics::delay_exit_while(lifeboat_carrier::is_in_use);
     Ok(broker::run(uri, socket, moves, images)?)
 }
 

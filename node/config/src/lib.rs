@@ -20,6 +20,7 @@ pub mod join;
 pub mod lifeline;
 pub mod logging;
 pub mod members;
+pub mod panics;
 mod raw;
 mod recoverable;
 pub mod replication;

@@ -12,5 +12,5 @@ pub mod gate;
 pub mod guard;
 
 use lifeboat_api::{self as api, control, legible, problem, test_results};
-use lifeboat_config::{self as config, identity, lifeline};
+use lifeboat_config::{self as config, identity, lifeline, panics};
 use lifeboat_units as units;

@@ -35,6 +35,9 @@ pub(crate) fn start(mut broker: Command) -> io::Result<()> {
     BROKER.get_or_init(|| own);
     thread::Builder::new().name("await-broker".into()).spawn(move || {
         tracing::error!(status = ?child.wait(), "the socket broker has exited; the daemon starts a new carrier");
+        while crate::is_in_use() {
+            thread::sleep(std::time::Duration::from_millis(100));
+        }
         std::process::exit(1);
     })?;
     Ok(setgroups(&[]).and_then(|()| setgid(user.gid)).and_then(|()| setuid(user.uid))?)

@@ -82,6 +82,7 @@ fn answer(
         Request::Connect { move_id, channel } if channel.name == "libvirt" => {
             let (own, theirs) = UnixStream::pair()?;
             respond(Ok(Some(theirs.into())))?;
+            let _in_use = crate::in_use::Use::begin();
             libvirt(move_id, &own)
         }
         // The channel's name must not decide whether a link is followed.

@@ -82,9 +82,13 @@ pub(super) async fn keep_watch(mv: Arc<Move>) {
     };
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut last = Instant::now();
+    let (mut last, mut in_use) = (Instant::now(), None);
     loop {
         let now = ticks.tick().await;
+        match mv.guest() {
+            Guest::Ahead => _ = in_use.get_or_insert_with(crate::in_use::Use::begin),
+            _ => in_use = None,
+        }
         let elapsed = now - last;
         last = now;
         watch.tick(&mv, elapsed);

@@ -13,6 +13,7 @@ use std::fmt;
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 use std::str::FromStr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use thiserror::Error;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
@@ -25,6 +26,9 @@ pub const LOG_VARIABLE: &str = "LIFEBOAT_LOG";
 
 /// Lines that may wait for a slow reader.
 const WAITING: usize = 10_000;
+
+/// The thread that writes the log, until it is flushed.
+static WRITER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
 
 /// How much is logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -119,7 +123,28 @@ impl FromStr for LogTarget {
 /// Writes what is still to be written, for up to a second, when it is dropped.
 #[must_use = "what was said last is lost if this does not live as long as the process"]
 pub struct Flushes {
-    _guard: WorkerGuard,
+    _private: (),
+}
+
+impl Drop for Flushes {
+    fn drop(&mut self) {
+        flush();
+    }
+}
+
+/// Writes the waiting lines, for up to a second. Later lines are lost.
+pub(crate) fn flush() {
+    let writer = writer().take();
+    drop(writer);
+}
+
+/// Whether an error that is logged now would be written.
+pub(crate) fn takes_errors() -> bool {
+    writer().is_some() && tracing::enabled!(tracing::Level::ERROR)
+}
+
+fn writer() -> MutexGuard<'static, Option<WorkerGuard>> {
+    WRITER.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Sets up logging for the whole process. Call once, before anything else runs, and keep what it returns.
@@ -148,7 +173,8 @@ pub fn init(level: LogLevel, target: LogTarget) -> Result<Flushes, LoggingError>
         LogTarget::Journald => registry.with(journal::Entries(out)).try_init(),
     }
     .map_err(twice)?;
-    Ok(Flushes { _guard: guard })
+    *writer() = Some(guard);
+    Ok(Flushes { _private: () })
 }
 
 /// Has a thread of its own write.

@@ -32,6 +32,7 @@ use crate::{
     },
     config::Config,
     drivers::{
+        background::joined,
         carrier::CarrierLink,
         clock,
         decider::Decider,
@@ -189,7 +190,7 @@ impl Checks {
             biased;
             result = self.results.recv() => result.map(|(vm, answers)| Finished::Vm(vm, answers)),
             Some(inquiry) = self.inquiries.recv() => Some(Finished::Inquiry(inquiry)),
-            Some(survey) = self.surveys.join_next() => survey.ok(),
+            Some(survey) = self.surveys.join_next() => joined(survey),
             inquiry = self.links.next() => Some(Finished::Link(inquiry)),
         }
     }

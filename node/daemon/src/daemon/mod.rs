@@ -50,6 +50,7 @@ use crate::{
     config::{Config, HypervisorKind},
     control::{ControlServer, Request},
     drivers::{
+        background::{self, Background},
         carrier::{self, Carrier, CarrierNews},
         clock,
         decider::Calls,
@@ -102,6 +103,7 @@ struct Daemon {
 
 /// Everything that the loop waits for.
 struct Sources {
+    background: Background,
     inputs: UnboundedReceiver<Input>,
     hypervisor: UnboundedReceiver<HypervisorEvent>,
     carrier: UnboundedReceiver<CarrierNews>,
@@ -114,17 +116,18 @@ struct Sources {
 }
 
 impl Daemon {
-    async fn serve(mut self, mut sources: Sources, mut watchdog: Watchdog) {
-        let mut stop = start::StopSignal::new();
+    /// Fails when a task or a thread that it depends on has ended.
+    async fn serve(mut self, mut sources: Sources, mut watchdog: Watchdog) -> anyhow::Result<()> {
+        let mut stop = start::StopSignal::new()?;
         let mut stopping: Option<Stopping> = None;
         if self.hypervisor.has_preflight() {
             self.node.expect_checks();
         }
         let mut touched = match self.config.hypervisor.kind {
-            HypervisorKind::Libvirt { .. } => Some(touched_memory::watch()),
+            HypervisorKind::Libvirt { .. } => Some(touched_memory::watch(&mut sources.background)),
             HypervisorKind::Embedded { .. } => None,
         };
-        loop {
+        let result = loop {
             let may_go_on = |it: &mut HostShutdown| {
                 it.may_go_on(&self.node, self.standby.awaits_rounds(&self.node))
             };
@@ -135,12 +138,13 @@ impl Daemon {
             self.drain();
             self.calls.review(&self.node);
             if stopping.as_mut().is_some_and(|stopping| stopping.is_over(&self.node)) {
-                break;
+                break Ok(());
             }
             self.carrier.follow(&self.node);
             self.membership.set_permits(self.node.has_permits());
             let deadline = clock::wake_at(self.node.next_deadline());
             tokio::select! {
+                failure = sources.background.failure() => break Err(failure),
                 Some(input) = sources.inputs.recv() => {
                     self.handle(input);
                     // Whatever else has come meanwhile is taken in before anything is decided anew.
@@ -152,21 +156,31 @@ impl Daemon {
                 Some(news) = sources.carrier.recv() => self.carrier_news(&news),
                 event = sources.transport.recv() => match event {
                     Some(event) => self.transport_event(event),
-                    None => break,
+                    None => break Err(background::ended("transport")),
                 },
-                Ok(()) = sources.journal.changed() => {
+                changed = sources.journal.changed() => {
+                    if changed.is_err() {
+                        break Err(background::ended("journal"));
+                    }
                     let state = sources.journal.borrow_and_update().clone();
                     self.journal_moved(state);
                 }
-                Some(news) = sources.membership.recv() => self.membership_news(news),
-                Some(request) = sources.control.recv() => {
+                news = sources.membership.recv() => match news {
+                    Some(news) => self.membership_news(news),
+                    None => break Err(background::ended("membership")),
+                },
+                request = sources.control.recv() => {
+                    let Some(request) = request else { break Err(background::ended("control socket")) };
                     // A client that was told of a change must find it applied.
                     while let Ok(news) = sources.membership.try_recv() {
                         self.membership_news(news);
                     }
                     self.answer(request, true);
                 }
-                Some(request) = async { sources.queries.as_mut()?.recv().await } => self.answer(request, false),
+                Some(request) = async { Some(sources.queries.as_mut()?.recv().await) } => match request {
+                    Some(request) => self.answer(request, false),
+                    None => break Err(background::ended("read-only socket")),
+                },
                 Some(command) = self.commands.next_reported() => self.events.add_command(command),
                 () = tokio::time::sleep_until(deadline) => self.handle(Input::Wake),
                 Some(call) = self.calls.next() => self.calls.apply(&mut self.node, call),
@@ -184,11 +198,11 @@ impl Daemon {
                         self.events.add(notice);
                     }
                 }
-                notice = self.services.next_notice() => self.events.add(notice),
+                Some(notice) = self.services.next_notice() => self.events.add(notice),
                 () = watchdog.shows_life() => {}
                 () = stop.recv() => {
                     if stopping.is_some() {
-                        break;
+                        break Ok(());
                     }
                     let is_first = self.host_shutdown.take().is_none();
                     if is_first && (self.services.is_power_critical() || host_shutdown::is_under_way().await) {
@@ -212,10 +226,12 @@ impl Daemon {
                 Ok(event) => self.hypervisor_event(event),
                 Err(TryRecvError::Empty | TryRecvError::Disconnected) => {}
             }
-        }
+        };
+        self.carrier.start_no_other();
         self.standby.stop().await;
-        self.carrier.detach().await;
+        drop(sources.background);
         self.checks.flush(&self.node).await;
+        result
     }
 
     fn leave(&mut self) -> Stopping {

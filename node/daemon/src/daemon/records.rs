@@ -20,7 +20,7 @@ use crate::{
         address::Resolved,
         members::{Stored, store},
     },
-    drivers::{replicas::kept, writable},
+    drivers::{background::Background, replicas::kept, writable},
     gate::Gate,
     legible,
 };
@@ -33,9 +33,13 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// The findings of the latest scan. Scans end with the last receiver.
 pub(super) type Unreadable = watch::Receiver<Vec<Finding>>;
 
-pub(super) fn watch(config: Arc<Config>, hypervisor: Arc<dyn Hypervisor>) -> Unreadable {
+pub(super) fn watch(
+    config: Arc<Config>,
+    hypervisor: Arc<dyn Hypervisor>,
+    background: &mut Background,
+) -> Unreadable {
     let (sender, receiver) = watch::channel(Vec::new());
-    tokio::spawn(async move {
+    background.spawn("scan of records", async move {
         loop {
             let (began, config, hypervisor) =
                 (Instant::now(), Arc::clone(&config), Arc::clone(&hypervisor));

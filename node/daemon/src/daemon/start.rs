@@ -35,6 +35,7 @@ use crate::{
     config::{Config, LinkConfig, Source},
     control::{ControlServer, read_only_socket},
     drivers::{
+        background::Background,
         carrier::Carrier,
         clock, decider,
         hypervisor::{self, HypervisorDriver},
@@ -44,12 +45,14 @@ use crate::{
         writable,
     },
     identity::NodeIdentity,
+    panics::CrashMark,
 };
 
 /// Runs the daemon until it is told to stop.
 ///
 /// # Errors
 /// Whatever keeps it from starting: key, journal, sockets, libvirt support. Each says what to do.
+/// Also if one of its permanent tasks ends or panics. The caller should then exit, and be restarted.
 pub async fn run(config: Config) -> anyhow::Result<()> {
     // First of all, because SIGHUP kills a process that does not handle it.
     let hangups = signal(SignalKind::hangup())?;
@@ -86,7 +89,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (transport, transport_events, bound) = network.spawn(start).await??;
 
     let hypervisor = hypervisor::connect(&config)?;
-    let unreadable = records::watch(Arc::clone(&config), Arc::clone(&hypervisor));
+    let mut background = Background::default();
+    let unreadable = records::watch(Arc::clone(&config), Arc::clone(&hypervisor), &mut background);
     let me = NodeId::of(&config.name);
     let directory = directory(&config).map_err(anyhow::Error::msg)?;
     let mut node =
@@ -95,16 +99,17 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             .with_context(|| config.journal_file().display().to_string())?;
 
     let (inputs_sender, inputs) = mpsc::unbounded_channel();
-    let (carrier, carrier_news) = Carrier::start(Arc::clone(&config), bound);
+    let (carrier, carrier_news) = Carrier::start(Arc::clone(&config), bound, &mut background);
     let (notify, notices) = mpsc::unbounded_channel();
     let (decider, mut calls) = decider::connect();
     let service =
         Service::open(&config, &hypervisor, carrier.link(), notify, decider.clone(), &mut node)?;
     let (service, facts) = service.unzip();
     let failover = service.as_ref().map(|it| Arc::clone(it.failover()));
-    let (membership, membership_news) = Membership::start(&config, identity, hangups, failover)?;
+    let (membership, membership_news) =
+        Membership::start(&config, identity, hangups, failover, &mut background)?;
     facts.into_iter().for_each(|it| calls.set_facts(it));
-    let services = Services::start(&config, Some(Arc::clone(&hypervisor)))?;
+    let services = Services::start(&config, Some(Arc::clone(&hypervisor)), &mut background)?;
     let mut checks = Checks::new(
         Arc::clone(&config),
         Arc::clone(&hypervisor),
@@ -115,7 +120,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         &mut node,
     );
     let boots = service.as_ref().map(|it| (it.boots(), checks.client()));
-    let mut standby = Standby::start(service, checks.client(), notices);
+    let mut standby = Standby::start(service, checks.client(), notices, &mut background);
     calls.change_facts(&mut node, |facts| facts.is_removed = membership.is_removed());
     standby.configure(&mut node, &mut calls, &config);
     agreement::apply(&mut node, &mut checks, &config, directory);
@@ -126,11 +131,12 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         incarnation,
         carrier.link(),
         boots,
-        decider,
-        inputs_sender,
+        (decider, inputs_sender),
+        &mut background,
     );
     let journal = JournalWriter::start(journal).context("cannot start the journal's thread")?;
     let sources = Sources {
+        background,
         inputs,
         hypervisor: hypervisor_events,
         carrier: carrier_news,
@@ -163,8 +169,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         config: Arc::clone(&config),
     };
     info!(node = config.name, life = incarnation.0, "ready");
-    daemon.serve(sources, Watchdog::ready()).await;
-    Ok(())
+    let served = daemon.serve(sources, Watchdog::ready()).await;
+    served.inspect_err(|_| CrashMark::of_daemon(&config.run_dir).set())
 }
 
 fn make_private(directory: &Path) -> anyhow::Result<()> {
@@ -212,33 +218,24 @@ pub(crate) fn directory(config: &Config) -> Result<Directory, String> {
 
 /// SIGTERM or SIGINT.
 pub(super) struct StopSignal {
-    terminate: Option<Signal>,
-    interrupt: Option<Signal>,
+    terminate: Signal,
+    interrupt: Signal,
 }
 
 impl StopSignal {
-    pub(super) fn new() -> Self {
-        let listen = |kind| signal(kind).ok();
-        Self {
-            terminate: listen(SignalKind::terminate()),
-            interrupt: listen(SignalKind::interrupt()),
-        }
+    pub(super) fn new() -> anyhow::Result<Self> {
+        let listen = |kind| signal(kind).context("cannot handle SIGTERM and SIGINT");
+        Ok(Self {
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
+        })
     }
 
     pub(super) async fn recv(&mut self) {
         tokio::select! {
-            () = next(self.terminate.as_mut()) => {}
-            () = next(self.interrupt.as_mut()) => {}
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
         }
-    }
-}
-
-async fn next(signal: Option<&mut Signal>) {
-    match signal {
-        Some(signal) => {
-            signal.recv().await;
-        }
-        None => std::future::pending().await,
     }
 }
 

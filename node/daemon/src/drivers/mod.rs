@@ -2,6 +2,7 @@
 //! return values. A driver may read the protocol's `Node`, but only the event loop changes it.
 
 mod authority;
+pub(crate) mod background;
 pub mod carrier;
 pub(crate) mod clock;
 pub(crate) mod decider;

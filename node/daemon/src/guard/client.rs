@@ -91,14 +91,21 @@ pub(crate) async fn order(config: &Config, orders: Orders) -> Result<Status, Str
     command.stderr(File::options().create(true).append(true).open(&log).map_err(failed)?);
     let mut child =
         command.stdin(lifeline::passed_on()).stdout(Stdio::null()).spawn().map_err(failed)?;
-    tokio::spawn(async move { child.wait().await });
     let deadline = Instant::now() + START_WITHIN;
-    loop {
+    let status = loop {
         match ask(&files, &request).await {
             Err(error) if is_absent(&error) && Instant::now() < deadline => sleep(POLL).await,
-            answer => return answer.map_err(failed),
+            answer => break answer.map_err(failed)?,
         }
-    }
+    };
+    tokio::spawn(async move {
+        if let Ok(exit) = child.wait().await
+            && !exit.success()
+        {
+            tracing::warn!("the lease guard has failed ({exit}); see {}", log.display());
+        }
+    });
+    Ok(status)
 }
 
 /// Why a guest of the VM must not start now, if that is for lack of a lease.

@@ -29,7 +29,6 @@ use lifeboat_protocol::{Directory, Node, output::NoticeKind};
 use tokio::{
     signal::unix::Signal,
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
-    task::JoinSet,
 };
 
 use super::{
@@ -46,6 +45,7 @@ use crate::{
         members::{Key, Member},
     },
     drivers::{
+        background::Background,
         clock, failover,
         membership::{Endpoint, listen},
     },
@@ -81,7 +81,6 @@ pub(super) struct Membership {
     rejections: Rejections,
     has_permits: bool,
     failover: Option<Arc<failover::Driver>>,
-    _listeners: JoinSet<()>,
 }
 
 impl Membership {
@@ -90,6 +89,7 @@ impl Membership {
         identity: NodeIdentity,
         mut hangups: Signal,
         failover: Option<Arc<failover::Driver>>,
+        background: &mut Background,
     ) -> anyhow::Result<(Self, UnboundedReceiver<News>)> {
         let (source, stored) = Source::of(config)?;
         let listener = listen(&config.carrier_socket())
@@ -98,15 +98,12 @@ impl Membership {
         let ((tasks, queue), (sender, news)) = (mpsc::channel(), unbounded_channel());
         let tasks = Tasks(tasks);
 
-        let mut listeners = JoinSet::new();
-        listeners.spawn(network::serve(
-            listener,
-            Arc::clone(&endpoint),
-            tasks.clone(),
-            failover.clone(),
-        ));
+        background.spawn(
+            "membership socket",
+            network::serve(listener, Arc::clone(&endpoint), tasks.clone(), failover.clone()),
+        );
         let reloads = tasks.clone();
-        listeners.spawn(async move {
+        background.spawn("SIGHUP", async move {
             while hangups.recv().await.is_some() {
                 reloads.submit(Task::Reload);
             }
@@ -129,7 +126,6 @@ impl Membership {
                 rejections: Rejections::default(),
                 has_permits: false,
                 failover,
-                _listeners: listeners,
             },
             news,
         ))

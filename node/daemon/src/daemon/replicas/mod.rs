@@ -16,6 +16,7 @@ mod snapshot;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures::future::OptionFuture;
 use lifeboat_protocol::{Node, NodeId, VmId, output::Notice, replication::Job, units::BytesPerSec};
 use tokio::{
     sync::mpsc::UnboundedReceiver,
@@ -29,6 +30,7 @@ use crate::{
     api::answer::Refusal,
     config::{Config, replication::Replication},
     drivers::{
+        background::{Background, joined},
         clock,
         decider::Calls,
         hypervisor::convert,
@@ -58,7 +60,6 @@ pub(super) struct Standby {
     settings: Replication,
     rounds: JoinSet<(VmId, bool)>,
     running: BTreeMap<VmId, (NodeId, AbortHandle)>,
-    _background: Option<JoinSet<()>>,
 }
 
 impl Standby {
@@ -66,19 +67,18 @@ impl Standby {
         service: Option<Arc<Service>>,
         client: Arc<Client>,
         notices: UnboundedReceiver<Notice>,
+        tasks: &mut Background,
     ) -> Self {
         let operations = service.as_ref().map(|service| Operations::open(service, &client));
+        if let Some((service, operations)) = service.as_ref().zip(operations.clone()) {
+            service.start(&client, tasks);
+            tasks.spawn("rebalancing", rebalance::run(Arc::clone(service), Arc::clone(&client)));
+            tasks.spawn(
+                "failover",
+                failover::run(Arc::clone(service), Arc::clone(&client), operations),
+            );
+        }
         Self {
-            _background: service.as_ref().zip(operations.as_ref()).map(|(service, operations)| {
-                let mut tasks = service.start(&client);
-                tasks.spawn(rebalance::run(Arc::clone(service), Arc::clone(&client)));
-                tasks.spawn(failover::run(
-                    Arc::clone(service),
-                    Arc::clone(&client),
-                    Arc::clone(operations),
-                ));
-                tasks
-            }),
             operations,
             service,
             client,
@@ -138,10 +138,11 @@ impl Standby {
             tokio::select! {
                 Some(notice) = self.notices.recv() => return Some(Event::Notice(notice)),
                 Some(ended) = self.rounds.join_next_with_id() => {
-                    if let Ok((task, (vm, completed))) = ended {
+                    if let Some((task, (vm, completed))) = joined(ended) {
                         return Some(Event::Ended(task, vm, completed));
                     }
                 }
+                Some(()) = OptionFuture::from(self.operations.as_ref().map(|it| it.reap())) => {}
                 else => return None,
             }
         }

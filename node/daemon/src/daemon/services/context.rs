@@ -34,7 +34,8 @@ pub(super) enum Topic {
     Reload,
     Shared,
     Protect,
-    Crash,
+    DaemonCrash,
+    GuardCrash,
     Rebuild,
     Contradiction,
 }
@@ -153,7 +154,6 @@ impl Context {
                     | Topic::HookProgram
                     | Topic::HookRun
                     | Topic::Routes
-                    | Topic::Crash
                     | Topic::Shared
             );
             Some(finding)

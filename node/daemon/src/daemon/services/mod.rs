@@ -5,6 +5,7 @@
 
 mod client;
 mod context;
+mod crashes;
 mod hook;
 mod memo;
 mod monitoring;
@@ -21,7 +22,7 @@ use lifeboat_hypervisor::{Hypervisor, preflight::Finding};
 use lifeboat_protocol::{Instant, output::Notice, restart, time::milliseconds};
 use tokio::{
     sync::{mpsc, watch},
-    task::{JoinSet, spawn_blocking},
+    task::spawn_blocking,
 };
 
 use super::reply::{Reply, later};
@@ -29,6 +30,7 @@ use crate::{
     api::survival::SurvivalRequest,
     config::{Config, services::ServiceSettings},
     drivers::{
+        background::Background,
         clock,
         host::{power::Power, ups::Ups},
     },
@@ -40,35 +42,37 @@ use memo::Memo;
 
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(60);
 
-/// Dropping this ends the services.
 pub(super) struct Services {
     context: Arc<Context>,
     reloads: watch::Sender<Arc<Config>>,
     notices: mpsc::UnboundedReceiver<Notice>,
     power: Power,
-    tasks: JoinSet<()>,
 }
 
 impl Services {
     pub(super) fn start(
         config: &Arc<Config>,
         hypervisor: Option<Arc<dyn Hypervisor>>,
+        tasks: &mut Background,
     ) -> anyhow::Result<Self> {
         let (publish, settings) = watch::channel(config.service_settings()?);
         let (context, notices) = Context::new(config, hypervisor, settings);
         let (reloads, configs) = watch::channel(Arc::clone(config));
         let (queue, queued) = hook::Queue::new(Arc::clone(&context));
-        let mut tasks = JoinSet::new();
-        tasks.spawn(reload(Arc::clone(&context), configs, publish));
-        tasks.spawn(power::run(Arc::clone(&context)));
-        tasks.spawn(protect::run(Arc::clone(&context), config.state_dir.clone()));
-        tasks.spawn(rebuild::run(Arc::clone(&context)));
-        tasks.spawn(routes::run(Arc::clone(&context)));
-        tasks.spawn(hook::run(Arc::clone(&context), queued));
-        tasks.spawn(observer::run(Arc::clone(&context), queue));
-        tasks.spawn(monitoring::serve(Arc::clone(&context)));
-        tasks.spawn(monitoring::readiness::run(Arc::clone(&context)));
-        Ok(Self { context, reloads, notices, power: Power::default(), tasks })
+        tasks.spawn("service settings", reload(Arc::clone(&context), configs, publish));
+        tasks.spawn("power", power::run(Arc::clone(&context)));
+        tasks.spawn(
+            "automatic protection",
+            protect::run(Arc::clone(&context), config.state_dir.clone()),
+        );
+        tasks.spawn("replica rebuilds", rebuild::run(Arc::clone(&context)));
+        tasks.spawn("route hook", routes::run(Arc::clone(&context)));
+        tasks.spawn("event hook", hook::run(Arc::clone(&context), queued));
+        tasks.spawn("event observer", observer::run(Arc::clone(&context), queue));
+        tasks.spawn("metrics", monitoring::serve(Arc::clone(&context)));
+        tasks.spawn("readiness", monitoring::readiness::run(Arc::clone(&context)));
+        tasks.spawn("crash reports", crashes::run(Arc::clone(&context)));
+        Ok(Self { context, reloads, notices, power: Power::default() })
     }
 
     /// Applies a reloaded configuration. A service whose settings are the same is not disturbed.
@@ -128,20 +132,8 @@ impl Services {
     }
 
     /// The next entry for the event log. Cancel safe.
-    pub(super) async fn next_notice(&mut self) -> Notice {
-        loop {
-            tokio::select! {
-                Some(notice) = self.notices.recv() => return notice,
-                // Losing a service must not stop migrations, but must not go unnoticed either.
-                Some(Err(error)) = self.tasks.join_next() => self.context.raise(
-                    Topic::Crash,
-                    problem!(
-                        CommandFailed,
-                        "power monitoring, the hook or the metrics stopped: {error}; restart the daemon"
-                    ),
-                ),
-            }
-        }
+    pub(super) async fn next_notice(&mut self) -> Option<Notice> {
+        self.notices.recv().await
     }
 
     /// Current problems, for `lifeboat status`.
@@ -253,7 +245,8 @@ mod tests {
         };
         write("");
         let config = Arc::new(Config::load(&file).unwrap());
-        let mut services = Services::start(&config, None).unwrap();
+        let mut background = Background::default();
+        let mut services = Services::start(&config, None, &mut background).unwrap();
         let mut reload = async |sections: &str, expect: &[&str]| {
             write(sections);
             services.reconfigure(&config);

@@ -31,10 +31,10 @@ const BACKLOG: usize = 4096;
 pub(super) async fn run(context: Arc<Context>, queue: Queue) {
     let hook = |settings: &ServiceSettings| settings.hook.as_ref().map(|_| ());
     let listen = |settings: &ServiceSettings| settings.listen.map(|_| ());
-    tokio::join!(
-        context.while_configured(hook, |()| feed_hook(&context, &queue), || ()),
-        context.while_configured(listen, |()| count(&context), || ()),
-    );
+    tokio::select! {
+        () = context.while_configured(hook, |()| feed_hook(&context, &queue), || ()) => {}
+        () = context.while_configured(listen, |()| count(&context), || ()) => {}
+    }
 }
 
 async fn count(context: &Context) {
@@ -50,12 +50,18 @@ async fn count(context: &Context) {
             }
         }
     };
-    tokio::join!(follow(context, sender), counting);
+    tokio::select! {
+        () = follow(context, sender) => {}
+        () = counting => {}
+    }
 }
 
 async fn feed_hook(context: &Context, queue: &Queue) {
     let (sender, events) = mpsc::channel(BACKLOG);
-    tokio::join!(follow(context, sender), translate(context, events, queue));
+    tokio::select! {
+        () = follow(context, sender) => {}
+        () = translate(context, events, queue) => {}
+    }
 }
 
 fn is_failure(event: &EventInfo) -> bool {

@@ -51,11 +51,16 @@ struct Routed {
 type Guests = BTreeMap<VmId, Guest>;
 
 pub(super) async fn run(context: Arc<Context>) {
-    let Some(hypervisor) = context.hypervisor.as_deref() else { return };
+    let Some(hypervisor) = context.hypervisor.as_deref() else {
+        return std::future::pending().await;
+    };
     let context = &*context;
     let serve = |routes: Routes| async move {
         let (publish, guests) = watch::channel(None);
-        tokio::join!(follow(hypervisor, &routes, publish), tell(context, &routes, guests));
+        tokio::select! {
+            () = follow(hypervisor, &routes, publish) => {}
+            () = tell(context, &routes, guests) => {}
+        }
     };
     let part = |settings: &ServiceSettings| settings.routes.clone();
     context.while_configured(part, serve, || _ = context.clear(Topic::Routes)).await;

@@ -16,15 +16,13 @@ use lifeboat_protocol::{
     Input, LinkId, MoveId, Node, NodeId, departures::Departure, input::DepartureEvent,
     output::NoticeKind,
 };
-use tokio::{
-    sync::{
-        mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
-        watch,
-    },
-    task::JoinHandle,
+use tokio::sync::{
+    mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+    watch,
 };
 use tracing::info;
 
+use super::background::Background;
 use crate::config::Config;
 use crate::{problem, problem::Problem};
 use hung::Patience;
@@ -50,7 +48,6 @@ pub(crate) enum Event {
 pub(crate) struct Carrier {
     config: Arc<Config>,
     link: CarrierLink,
-    supervisor: JoinHandle<()>,
     patience: Patience,
     is_busy: watch::Sender<bool>,
     news: UnboundedSender<CarrierNews>,
@@ -69,6 +66,7 @@ impl Carrier {
     pub(crate) fn start(
         config: Arc<Config>,
         upstream: SocketAddr,
+        background: &mut Background,
     ) -> (Self, UnboundedReceiver<CarrierNews>) {
         let (link, patience) = (CarrierLink::default(), Patience::default());
         let ((news, receiver), is_busy) = (unbounded_channel(), watch::Sender::new(false));
@@ -82,9 +80,9 @@ impl Carrier {
             patience: patience.clone(),
             is_busy: is_busy.subscribe(),
         };
+        background.spawn("carrier supervisor", supervisor.run());
         let carrier = Self {
             link,
-            supervisor: tokio::spawn(supervisor.run()),
             patience,
             is_busy,
             news,
@@ -140,13 +138,6 @@ impl Carrier {
     /// Stops restarting the carrier, because the daemon is about to stop.
     pub(crate) fn start_no_other(&self) {
         self.link.start_no_other();
-    }
-
-    /// Stops supervising. The carrier process keeps running.
-    pub(crate) async fn detach(&mut self) {
-        self.supervisor.abort();
-        // The only result is the cancellation.
-        let _ = (&mut self.supervisor).await;
     }
 
     /// Reads a migration's final counters, which the periodic samples may miss. `then` is passed on after them, or

@@ -165,7 +165,7 @@ impl Supervisor {
                     // The daemon may have stopped listening: then this task ends with it.
                     let _ = self.news.send(CarrierNews::Down(loss));
                 }
-                Err(_) if self.link.is_last.load(Relaxed) => return,
+                Err(_) if self.link.is_last.load(Relaxed) => std::future::pending().await,
                 Err(_) => match self.start().await {
                     Ok(()) => continue,
                     Err(reason) if !told => {

@@ -82,7 +82,11 @@ impl Driver {
     }
 
     pub(crate) async fn run(&self) {
-        tokio::join!(self.tend_guard(), self.inquire(), self.monitor_agents());
+        tokio::select! {
+            () = self.tend_guard() => {}
+            () = self.inquire() => {}
+            () = self.monitor_agents() => {}
+        }
     }
 
     pub(crate) fn configure(&self, config: &Arc<Config>, failover: Failover) {

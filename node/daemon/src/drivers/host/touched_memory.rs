@@ -11,6 +11,7 @@ use lifeboat_protocol::VmId;
 use tokio::sync::mpsc::{Receiver, channel};
 
 use super::memory_of_others::{figure, is_qemu};
+use crate::drivers::background::Background;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 
@@ -18,9 +19,9 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 pub(crate) type Touched = BTreeMap<VmId, u64>;
 
 /// Samples this host's QEMU processes until the receiver is dropped.
-pub(crate) fn watch() -> Receiver<Touched> {
+pub(crate) fn watch(background: &mut Background) -> Receiver<Touched> {
     let (sender, receiver) = channel(1);
-    tokio::spawn(async move {
+    background.spawn("touched memory", async move {
         // Reading the command line of a hung process can block.
         while let Ok(touched) = tokio::task::spawn_blocking(|| sample(Path::new("/proc"))).await
             && sender.send(touched).await.is_ok()

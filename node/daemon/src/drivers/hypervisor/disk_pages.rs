@@ -84,6 +84,7 @@ impl DiskPages {
             self.remove_old_links();
             sleep(INDEX_EVERY).await;
         }
+        std::future::pending().await
     }
 
     /// Names the images of an accepted migration, as soon as they are known.

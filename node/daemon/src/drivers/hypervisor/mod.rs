@@ -17,8 +17,8 @@ use lifeboat_protocol::{Incarnation, Input, Node, VmId, ownership::Progress, res
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::{
-    carrier::CarrierLink, decider::Decider, host::page_cache::PageCache, replicas::boots::Boots,
-    requests::Client,
+    background::Background, carrier::CarrierLink, decider::Decider, host::page_cache::PageCache,
+    replicas::boots::Boots, requests::Client,
 };
 use crate::config::Config;
 pub(crate) use act::{Endpoint, Task};
@@ -47,32 +47,38 @@ impl HypervisorDriver {
         incarnation: Incarnation,
         carrier: CarrierLink,
         boots: Option<(Arc<Boots>, Arc<Client>)>,
-        decider: Decider,
-        inputs: UnboundedSender<Input>,
+        (decider, inputs): (Decider, UnboundedSender<Input>),
+        background: &mut Background,
     ) -> (Self, UnboundedReceiver<HypervisorEvent>) {
         let (progress_wanted, asked) = unbounded_channel();
         let unlimited = (!config.hypervisor.direct).then_some(incarnation);
-        tokio::spawn(progress::serve(Arc::clone(&hypervisor), asked, inputs.clone(), unlimited));
+        background.spawn(
+            "migration progress",
+            progress::serve(Arc::clone(&hypervisor), asked, inputs.clone(), unlimited),
+        );
         let (sender, events) = unbounded_channel();
         let watched = Arc::clone(&hypervisor);
         let (configure, configs) = tokio::sync::watch::channel(Arc::clone(config));
-        let page_cache = PageCache::start(configs.clone(), carrier.clone());
+        let page_cache = PageCache::start(configs.clone(), carrier.clone(), background);
         let (is_evacuating, evacuating) = tokio::sync::watch::channel(false);
-        tokio::spawn(watch::inventory(
-            watched,
-            configs,
-            evacuating,
-            page_cache.link(),
-            inputs.clone(),
-            sender,
-        ));
+        background.spawn(
+            "inventory",
+            watch::inventory(
+                watched,
+                configs,
+                evacuating,
+                page_cache.link(),
+                inputs.clone(),
+                sender,
+            ),
+        );
         let disk_pages = disk_pages::DiskPages {
             hypervisor: Arc::clone(&hypervisor),
             carrier: carrier.clone(),
             page_cache: page_cache.link(),
             links: super::carrier::broker::images(config),
         };
-        tokio::spawn(disk_pages.clone().index_ahead());
+        background.spawn("image indexes", disk_pages.clone().index_ahead());
         let queues = actor(Means {
             disk_pages,
             hypervisor: Arc::clone(&hypervisor),

@@ -160,7 +160,7 @@ pub(super) async fn serve(
     unlimited: Option<Incarnation>,
 ) {
     let ((ask, questions), (reply, mut replies)) = (unbounded_channel(), unbounded_channel());
-    tokio::spawn(answer(hypervisor, questions, reply, unlimited));
+    let mut answering = tokio::spawn(answer(hypervisor, questions, reply, unlimited));
     let mut open_since: BTreeMap<MoveId, Instant> = BTreeMap::new();
     loop {
         let (id, event) = tokio::select! {
@@ -173,6 +173,7 @@ pub(super) async fn serve(
                 *since = Instant::now();
                 (id, DepartureEvent::Sent(wire))
             }
+            _ = &mut answering => return,
             Some((id, event)) = replies.recv() => {
                 open_since.remove(&id);
                 (id, event)

@@ -18,7 +18,7 @@ mod writer;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::thread;
 
@@ -190,7 +190,7 @@ impl Journal {
             let reason = "it is empty".to_owned();
             return Err(JournalError::Damaged { path: self.path.clone(), reason });
         }
-        let rehearsal = catch_unwind(AssertUnwindSafe(|| -> Result<_, redb::Error> {
+        let rehearsal = crate::panics::catch(AssertUnwindSafe(|| -> Result<_, redb::Error> {
             let copy = InMemoryBackend::new();
             copy.set_len(bytes.len() as u64)?;
             copy.write(0, &bytes)?;
@@ -265,7 +265,7 @@ impl Journal {
         step: impl FnOnce(&Database) -> Result<T, redb::Error>,
     ) -> Result<T, JournalError> {
         let store = self.store.take();
-        let ran = catch_unwind(AssertUnwindSafe(|| {
+        let ran = crate::panics::catch(AssertUnwindSafe(|| {
             let store = match store {
                 Some(store) => store,
                 None => (self.open_store)(&self.path)?,

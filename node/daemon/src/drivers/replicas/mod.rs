@@ -50,7 +50,6 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::{
     sync::{mpsc::UnboundedSender, watch},
-    task::JoinSet,
     time::{Instant, sleep},
 };
 
@@ -65,6 +64,7 @@ pub(crate) use self::{
     takeover::Recovered,
 };
 use super::{
+    background::Background,
     carrier::CarrierLink,
     decider::Decider,
     failover,
@@ -157,34 +157,32 @@ impl Service {
         Ok(Some((Arc::new(service), facts)))
     }
 
-    /// The background work, which ends when the set is dropped.
-    pub(crate) fn start(self: &Arc<Self>, client: &Arc<Client>) -> JoinSet<()> {
-        let mut tasks = JoinSet::new();
+    pub(crate) fn start(self: &Arc<Self>, client: &Arc<Client>, tasks: &mut Background) {
         let (this, client) = (Arc::clone(self), Arc::clone(client));
-        tasks.spawn(async move {
-            tokio::join!(
-                this.gatekeeper.watch(),
-                this.failover.run(),
-                this.keep_gate(),
-                this.start_held(),
-                this.do_duties(&client),
-                this.declare_standby(),
-                this.export(&client),
-                points::give_way(this.hypervisor.points(), &this.decider),
-                this.tend_protections(&client),
-                this.recall_policies(&client),
-                this.tend_disks_and_records(),
-                this.delete_superseded_replicas(&client),
-            );
+        tasks.spawn("replicas and gate", async move {
+            let ended = tokio::select! {
+                () = this.gatekeeper.watch() => "marks",
+                () = this.failover.run() => "failover",
+                () = this.keep_gate() => "gate",
+                () = this.start_held() => "held starts",
+                () = this.do_duties(&client) => "duties",
+                () = this.declare_standby() => "standby",
+                () = this.export(&client) => "definitions",
+                () = points::give_way(this.hypervisor.points(), &this.decider) => "test copies",
+                () = this.tend_protections(&client) => "protections",
+                () = this.recall_policies(&client) => "policies",
+                () = this.tend_disks_and_records() => "disks and records",
+                () = this.delete_superseded_replicas(&client) => "superseded replicas",
+            };
+            tracing::error!("the loop for the {ended} has ended");
         });
         let this = Arc::clone(self);
-        tasks.spawn(async move {
+        tasks.spawn("replica upkeep", async move {
             loop {
                 this.driver().maintain().await;
                 sleep(UPKEEP).await;
             }
         });
-        tasks
     }
 
     /// The other hosts that the protocol hears.

@@ -106,7 +106,7 @@ async fn is_evacuating(decider: &Decider) -> bool {
 
 /// Removes the test copies as soon as a VM has to move, since their memory could keep it from being placed here.
 pub(super) async fn give_way(points: Option<&dyn Points>, decider: &Decider) {
-    let Some(points) = points else { return };
+    let Some(points) = points else { return std::future::pending().await };
     let mut news = decider.news();
     loop {
         // Another host's VMs may have to move without any news here.

@@ -9,6 +9,7 @@ use tokio::{
 };
 
 use crate::drivers::{
+    background::joined,
     clock,
     replicas::{Request, Service, WORK_WITHIN, ask},
     requests::Client,
@@ -39,8 +40,8 @@ impl Fences {
         };
         let wanted = service.decider().read(wanted).await;
         for (host, task) in Vec::from_iter(self.asking.extract_if(.., |_, it| it.is_finished())) {
-            match task.await {
-                Ok(Err(why)) => self.failures.insert(host, (Instant::now(), why)),
+            match joined(task.await) {
+                Some(Err(why)) => self.failures.insert(host, (Instant::now(), why)),
                 _ => self.failures.remove(&host),
             };
         }

@@ -8,7 +8,9 @@ pub(super) mod record;
 pub(crate) mod store;
 
 use std::{
+    future::poll_fn,
     sync::{Arc, Mutex},
+    task::Poll,
     time::Duration,
 };
 
@@ -32,6 +34,7 @@ use super::{
 use crate::{
     api::operations::{ID_PREFIX, Kind, OperationInfo, OperationRequest, State},
     drivers::{
+        background::joined,
         replicas::{Request, Service, ask, lock},
         requests::{Client, Operator},
     },
@@ -85,6 +88,19 @@ impl Operations {
     /// Leaves all further steps to the next daemon. Hosts refuse those of one that has said that it leaves.
     pub(super) fn suspend(&self) {
         lock(&self.tasks).take();
+    }
+
+    /// Returns when the task of an operation has ended, and passes on its panic. Cancel safe.
+    ///
+    /// While none runs, nothing wakes this. The event loop calls it again in each turn.
+    pub(super) async fn reap(&self) {
+        let ended = poll_fn(|context| {
+            match lock(&self.tasks).as_mut().map(|it| it.poll_join_next(context)) {
+                Some(Poll::Ready(Some(ended))) => Poll::Ready(ended),
+                _ => Poll::Pending,
+            }
+        });
+        joined(ended.await);
     }
 
     /// Stores an operation, and begins it.
@@ -141,7 +157,6 @@ impl Operations {
         let Some(tasks) = tasks.as_mut().filter(|_| !operation.read(|it| it.has_ended)) else {
             return;
         };
-        while tasks.try_join_next().is_some() {}
         let (service, client) = (Arc::clone(&self.service), Arc::clone(&self.client));
         tasks.spawn(async move { carry_out(&operation, &service, &client, inputs).await });
     }

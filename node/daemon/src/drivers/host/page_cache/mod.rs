@@ -22,7 +22,7 @@ use tracing::warn;
 
 use crate::{
     config::{CacheSize, Config},
-    drivers::carrier::CarrierLink,
+    drivers::{background::Background, carrier::CarrierLink},
 };
 use budget::Budget;
 pub(crate) use link::CacheLink;
@@ -38,15 +38,19 @@ pub(crate) struct PageCache {
 
 impl PageCache {
     /// Reads `[deduplication]` now, and again for each new value of `configs`.
-    pub(crate) fn start(configs: watch::Receiver<Arc<Config>>, carrier: CarrierLink) -> Self {
+    pub(crate) fn start(
+        configs: watch::Receiver<Arc<Config>>,
+        carrier: CarrierLink,
+        background: &mut Background,
+    ) -> Self {
         let size = configs.borrow().cache_size().unwrap_or_else(|error| {
             warn!(code = Code::ConfigInvalid.name(), "deduplication is off: {error}");
             CacheSize::Off
         });
         let (target, targets) = watch::channel(Target { size, budget: None });
         let link = CacheLink::new(carrier, targets);
-        tokio::spawn(link.clone().maintain());
-        tokio::spawn(reload(configs, target.clone()));
+        background.spawn("page cache", link.clone().maintain());
+        background.spawn("page cache settings", reload(configs, target.clone()));
         Self { budget: None, target, link }
     }
 
