@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep};
 use self::fences::Fences;
 pub(super) use self::status::answer;
 use super::{
+    Refusal,
     operations::Operations,
     recover::{self, Takers},
     snapshot::Snapshot,
@@ -59,6 +60,10 @@ struct Lost {
     refusal: Option<String>,
     /// `None` unless a host is being fenced. An error says why no agent has confirmed.
     fencing: Option<Result<(), String>>,
+    /// How often in a row its operation could not be started, and the last reason.
+    unstarted: Option<(u32, String)>,
+    /// Whether "failover begins" was logged for an operation that has not started yet.
+    is_announced: bool,
     ready_since: Option<Instant>,
     attempts: u32,
     attempted_at: Option<Instant>,
@@ -173,7 +178,7 @@ impl Watch {
             let mut losses = lock(&self.losses);
             let Some(lost) = losses.get_mut(&view.vm) else { continue };
             let Some(Stage::Ready(evidence)) = &view.stage else {
-                lost.ready_since = None;
+                (lost.ready_since, lost.unstarted, lost.is_announced) = (None, None, false);
                 continue;
             };
             let earlier =
@@ -202,8 +207,15 @@ impl Watch {
         let is_lost = |it: &&View| seen.silent().any(|host| Some(NodeId::of(host)) == it.owner);
         let takers = takers(&seen, views.iter().filter(acts).filter(is_lost));
         let reasons = Vec::from_iter(reasons).join("; ");
-        let announce =
-            || driver.notify(NoticeKind::Member, None, format!("failover begins: {reasons}"));
+        let announce = || {
+            let mut is_new = false;
+            for (_, lost) in lock(&self.losses).iter_mut().filter(|(vm, _)| starts.contains(vm)) {
+                is_new |= !std::mem::replace(&mut lost.is_announced, true);
+            }
+            if is_new {
+                driver.notify(NoticeKind::Member, None, format!("failover begins: {reasons}"));
+            }
+        };
         let decider = self.service.decider();
         let begun = recover::start_unattended(
             &self.operations,
@@ -213,10 +225,12 @@ impl Watch {
             &takers,
             announce,
         );
-        let begun = begun.await.unwrap_or_default();
+        let begun = begun.await.map_err(|(Refusal::Wrong(why) | Refusal::NotNow(why))| why.text);
         for (vm, lost) in lock(&self.losses).iter_mut().filter(|(vm, _)| starts.contains(vm)) {
-            match begun.contains(&convert::hypervisor_id(*vm)) {
-                true => lost.attempts += 1,
+            let failures = lost.unstarted.take().map_or(0, |(count, _)| count);
+            lost.unstarted = begun.as_ref().err().map(|why| (failures + 1, why.clone()));
+            match begun.as_ref().is_ok_and(|it| it.contains(&convert::hypervisor_id(*vm))) {
+                true => (lost.attempts, lost.is_announced) = (lost.attempts + 1, false),
                 false => lost.attempted_at = Instant::now().checked_sub(RETRIED_AFTER - TURN),
             }
         }

@@ -60,12 +60,12 @@ fn describe(node: &Node, vm: VmId, choice: &OptIn) -> FailoverVm {
     }
 }
 
-/// `age_ms`: that of the replica here, if there is one.
+/// `age_ms`: that of the replica here, if there is one. An error says why that is unknown.
 fn judge(
     vm: &FailoverVm,
     stage: Stage,
     lost: Option<&Lost>,
-    age_ms: Option<Option<u64>>,
+    age_ms: Result<Option<Option<u64>>, &str>,
 ) -> (State, Option<Problem>) {
     let waits = |why: &dyn std::fmt::Display| {
         (State::Blocked, Some(blocked(vm.host.as_deref().unwrap_or_default(), why)))
@@ -81,10 +81,13 @@ fn judge(
         (Stage::Watching(Some(why)) | Stage::Lost(Some(why @ Obstacle::Alive(_))), _) => {
             unarmed(why)
         }
-        (Stage::Watching(None), Some(None)) => {
+        (Stage::Watching(None), Err(why)) => {
+            unarmed(format_args!("its replica cannot be checked: {why}"))
+        }
+        (Stage::Watching(None), Ok(Some(None))) => {
             unarmed("its replica has no recovery point yet; wait for the first copy")
         }
-        (Stage::Watching(None), Some(Some(age_ms))) if age_ms / 1000 > vm.max_data_loss_s => {
+        (Stage::Watching(None), Ok(Some(Some(age_ms)))) if age_ms / 1000 > vm.max_data_loss_s => {
             unarmed(format_args!(
                 "its replica is {} s old, which is over its limit; see `lifeboat replicas`",
                 age_ms / 1000
@@ -93,6 +96,8 @@ fn judge(
         (Stage::Watching(None), _) if vm.report_only => (State::Reporting, None),
         (Stage::Watching(None), _) => (State::Armed, None),
         _ if let Some(why) = refusal => waits(why),
+        // A single failure may only mean that another host was faster.
+        _ if let Some((2.., why)) = lost.and_then(|it| it.unstarted.as_ref()) => waits(why),
         _ if lost.is_some_and(|it| it.attempts >= ATTEMPTS) => {
             waits(&"its recovery has failed several times")
         }
@@ -119,17 +124,15 @@ pub(super) async fn own_vms(service: &Service, losses: &Losses) -> Vec<(VmId, Fa
         }))
     };
     let all = service.decider().read(list).await;
-    let replicas = if all.is_empty() {
-        Vec::new()
-    } else {
-        service.driver().replicas().await.unwrap_or_default()
-    };
-    let ages =
-        BTreeMap::from_iter(replicas.into_iter().map(|it| (convert::vm_id(it.vm), it.age_ms)));
+    let replicas = if all.is_empty() { Ok(Vec::new()) } else { service.driver().replicas().await };
+    let ages = replicas.map_err(|why| why.to_string()).map(|all| {
+        BTreeMap::from_iter(all.into_iter().map(|it| (convert::vm_id(it.vm), it.age_ms)))
+    });
     let losses = lock(losses);
     let judged = all.into_iter().map(|(id, mut vm, stage)| {
         if let Some(stage) = stage {
-            (vm.state, vm.problem) = judge(&vm, stage, losses.get(&id), ages.get(&id).copied());
+            let age_ms = ages.as_ref().map(|it| it.get(&id).copied()).map_err(String::as_str);
+            (vm.state, vm.problem) = judge(&vm, stage, losses.get(&id), age_ms);
         }
         (id, vm)
     });
