@@ -122,7 +122,8 @@ pub(super) async fn stop_carrier(config: &Path) -> Result<(), Failure> {
              lifeboat` first",
         ));
     }
-    let ends = carrier_process::would_end(&config.carrier_socket()).await;
+    let ends =
+        carrier_process::would_end(&config.carrier_socket()).await.map_err(Failure::other)?;
     if !ends.is_empty() {
         return Err(Failure::other(format!(
             "stopping the carrier would crash these post-copy guests: {}; run `systemctl \

@@ -33,6 +33,8 @@ pub mod policy;
 pub mod preflight;
 pub mod replicas;
 pub mod restart;
+#[doc(hidden)]
+pub mod retries;
 pub mod withdrawal;
 
 use std::{

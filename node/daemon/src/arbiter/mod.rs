@@ -17,7 +17,7 @@ use tokio::{
     task::spawn_blocking,
     time::{sleep, timeout},
 };
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use self::store::Store;
 pub use self::store::{key_file, set_up};
@@ -45,8 +45,15 @@ pub async fn run(directory: &Path) -> anyhow::Result<()> {
     let (store, strangers) =
         (Arc::new(Mutex::new(store)), Arc::new(Semaphore::new(MOST_STRANGERS)));
     info!(%listen, "the arbiter is ready");
+    let mut was_failing = false;
     loop {
-        let Ok((stream, address)) = listener.accept().await else {
+        let accepted = listener.accept().await;
+        if let (false, Err(error)) =
+            (std::mem::replace(&mut was_failing, accepted.is_err()), &accepted)
+        {
+            warn!(%error, "cannot accept connections, so no lease is renewed; retrying");
+        }
+        let Ok((stream, address)) = accepted else {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };

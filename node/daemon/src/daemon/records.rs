@@ -20,7 +20,11 @@ use crate::{
         address::Resolved,
         members::{Stored, store},
     },
-    drivers::{background::Background, replicas::kept, writable},
+    drivers::{
+        background::Background,
+        replicas::{kept, notes},
+        writable,
+    },
     gate::Gate,
     legible,
 };
@@ -84,7 +88,9 @@ fn scan(config: &Config, hypervisor: &dyn Hypervisor) -> Vec<Finding> {
         (Err(error), "the operation is then not continued; check its VMs, and repeat its command")
     });
     let memos = services::check_memos(&config.run_dir);
-    for (result, loss) in others.into_iter().chain(memos).chain(operations) {
+    for (result, loss) in
+        others.into_iter().chain(memos).chain(notes::check(state_dir)).chain(operations)
+    {
         findings.extend(result.err().map(|error| {
             let problem = format!("the daemon cannot use or update {error}");
             Finding::warning(Error::CODE, problem, error.remedy(loss))

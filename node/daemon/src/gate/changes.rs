@@ -54,7 +54,7 @@ mod tests {
         let top = tempfile::tempdir().unwrap();
         let gate = Gate::new(top.path(), top.path());
         let (sender, mut changes) = mpsc::unbounded_channel();
-        let report = || sender.send(gate.marked().starting.len()).unwrap();
+        let report = || sender.send(gate.marked().unwrap().starting.len()).unwrap();
         let domain = Domain::new("db", "<uuid>00000000-0000-0000-0000-000000000001</uuid>");
         let starts = async {
             for _ in 0..2 {

@@ -87,9 +87,12 @@ impl Marks {
         fs::remove_file(self.path(mark, vm)).is_ok()
     }
 
-    pub(super) fn list(&self) -> Listing {
-        let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
-        Listing(entries.filter_map(|it| it.file_name().into_string().ok()).collect())
+    pub(super) fn list(&self) -> io::Result<Listing> {
+        let entries: Vec<fs::DirEntry> = match fs::read_dir(&self.directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            entries => entries?.collect::<io::Result<_>>()?,
+        };
+        Ok(Listing(entries.iter().filter_map(|it| it.file_name().into_string().ok()).collect()))
     }
 }
 

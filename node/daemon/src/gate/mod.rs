@@ -146,13 +146,14 @@ impl Gate {
         Ok(lifeboat_store::read(&self.marks.file(FENCES))?.map(ByVm::into_map))
     }
 
-    pub(crate) fn marked(&self) -> Marked {
-        let listing = self.marks.list();
-        Marked {
+    /// Fails if the marks cannot be listed, because an empty list would hide a start.
+    pub(crate) fn marked(&self) -> io::Result<Marked> {
+        let listing = self.marks.list()?;
+        Ok(Marked {
             starting: self.starting(&listing),
             wanted: self.held_in(&listing).into_iter().filter_map(|domain| domain.id).collect(),
             released: listing.names(Mark::Released).map(str::to_owned).collect(),
-        }
+        })
     }
 
     pub fn forget_wanted(&self, vm: VmId) {
@@ -161,8 +162,9 @@ impl Gate {
         }
     }
 
+    /// None for a user who may not list the marks.
     fn held(&self) -> impl Iterator<Item = Domain> {
-        self.held_in(&self.marks.list()).into_iter()
+        self.marks.list().map(|it| self.held_in(&it)).unwrap_or_default().into_iter()
     }
 
     fn held_in(&self, listing: &Listing) -> Vec<Domain> {

@@ -31,10 +31,10 @@ fn a_guarded_vm_is_held_under_any_name_until_fences_are_published() {
     assert_eq!(gate.ask(&domain("renamed", 1)).unwrap(), HELD);
     assert_eq!(gate.ask(&domain("web", 9)).unwrap(), None);
     gate.publish(&Fences::new()).unwrap();
-    assert_eq!(gate.marked().wanted, [id(1)].into());
+    assert_eq!(gate.marked().unwrap().wanted, [id(1)].into());
     gate.forget_wanted(id(1));
     assert_eq!(gate.ask(&domain("renamed", 1)).unwrap(), None);
-    assert!(gate.marked().wanted.is_empty());
+    assert!(gate.marked().unwrap().wanted.is_empty());
 
     let rebooted = Gate::new(directory.path(), &directory.path().join("next"));
     assert_eq!(rebooted.ask(&domain("web", 1)).unwrap(), HELD);
@@ -58,7 +58,7 @@ fn stored_fences_refuse_and_only_passing_ones_are_replayed() {
     for (number, fence) in (1..).zip(fences) {
         assert_eq!(gate.ask(&domain(&format!("vm{number}"), number)).unwrap(), Some(fence));
     }
-    assert_eq!(gate.marked().wanted, [1, 2, 3].map(id).into());
+    assert_eq!(gate.marked().unwrap().wanted, [1, 2, 3].map(id).into());
     assert_eq!(gate.boot().unwrap(), u64::MAX);
 }
 
@@ -84,7 +84,7 @@ fn a_damaged_file_holds_every_vm_until_it_is_written_again() {
         gate.set_guarded(&guarded).unwrap();
         gate.set_exposed(&BTreeSet::new()).unwrap();
     }
-    assert_eq!(gate.marked().wanted, [id(9)].into());
+    assert_eq!(gate.marked().unwrap().wanted, [id(9)].into());
     assert_eq!(fs::read_to_string(at.join(GUARDED)).unwrap(), GUARDED_1.trim());
 }
 
@@ -103,7 +103,7 @@ fn the_files_of_an_earlier_release_are_honoured() {
     }
     assert_eq!(ask(), [None, Some(Fence::Displaced)]);
     gate.set_guarded(&guarded).unwrap();
-    assert!(gate.marked().wanted.contains(&id(1)));
+    assert!(gate.marked().unwrap().wanted.contains(&id(1)));
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_release_applies_only_to_a_vm_that_is_stopped() {
     gate.ask(&domain("renamed", 1)).unwrap();
     assert_eq!(["renamed", "db", "typo"].map(|vm| gate.release(vm).unwrap()), [true, true, false]);
     gate.forget_released("db");
-    assert_eq!(gate.marked().released, ["renamed".to_owned()].into());
+    assert_eq!(gate.marked().unwrap().released, ["renamed".to_owned()].into());
     assert_eq!(
         [domain("renamed", 1), domain("db", 2)].map(|it| gate.ask(&it).unwrap()),
         [None, HELD]
@@ -191,7 +191,7 @@ fn the_files_of_a_host_with_permits_are_read() {
     fs::write(gate.marks.file(FENCES), include_str!("samples/fences-1-permits.json")).unwrap();
     assert_eq!(gate.ask(&domain("web", 1)).unwrap(), Some(Fence::Migrating("b1".into())));
     assert_eq!(gate.ask(&domain("db", 2)).unwrap(), Some(Fence::Away("b1".into())));
-    assert!(gate.marked().wanted.is_empty());
+    assert!(gate.marked().unwrap().wanted.is_empty());
 
     fs::write(directory.path().join(GUARDED), "damaged").unwrap();
     assert!(gate.needs_permit(&domain("other", 9)));
@@ -204,7 +204,17 @@ fn a_start_is_seen_until_it_ends_or_libvirt_must_have_listed_it() {
     gate.end_start(&domain("vm", 1));
     let old = fs::File::open(gate.marks.path(Mark::Starting, &id(2).to_string())).unwrap();
     old.set_modified(SystemTime::now() - Duration::from_secs(121)).unwrap();
-    assert_eq!(gate.marked().starting, [id(3)].into());
+    assert_eq!(gate.marked().unwrap().starting, [id(3)].into());
+}
+
+#[test]
+fn marks_that_cannot_be_listed_do_not_hide_a_start() {
+    let (_directory, gate) = booted();
+    let marks = gate.marks.file("");
+    fs::remove_dir(&marks).unwrap();
+    assert!(gate.marked().unwrap().starting.is_empty());
+    fs::write(marks.components().as_path(), "").unwrap();
+    assert!(gate.marked().is_err());
 }
 
 #[test]

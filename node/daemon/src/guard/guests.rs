@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
+    fs, io,
     os::{fd::OwnedFd, unix::fs::MetadataExt},
     path::{Path, PathBuf},
     sync::Arc,
@@ -49,7 +49,11 @@ impl Guests {
 
     /// Why a guest could run unseen.
     pub(super) fn obstacle(&self) -> Option<String> {
-        let Self::Libvirt { is_system, .. } = self else { return None };
+        let Self::Libvirt { is_system, processes } = self else { return None };
+        if let Some(error) = &processes.failure {
+            let directory = processes.pid_files.display();
+            return Some(format!("the guests in {directory} cannot be watched ({error})"));
+        }
         let has_hook = fs::metadata(HOOK).is_ok_and(|it| it.is_file() && it.mode() & 0o100 != 0);
         let lacks_hook =
             (!has_hook).then(|| format!("the libvirt hook {HOOK} is missing; install it"));
@@ -96,6 +100,8 @@ pub(super) struct Processes {
     pid_files: PathBuf,
     /// A process stays until it has exited, whatever becomes of its file.
     all: BTreeMap<i32, Process>,
+    /// Why the last look may have missed a guest.
+    failure: Option<io::Error>,
 }
 
 struct Process {
@@ -107,19 +113,34 @@ struct Process {
 
 impl Processes {
     fn new(pid_files: PathBuf) -> Self {
-        Self { pid_files, all: BTreeMap::new() }
+        Self { pid_files, all: BTreeMap::new(), failure: None }
     }
 
     fn look(&mut self) {
         self.all.retain(|_, it| !it.has_exited());
-        for path in
-            fs::read_dir(&self.pid_files).into_iter().flatten().flatten().map(|it| it.path())
-        {
+        self.failure = None;
+        let entries = self.note(fs::read_dir(&self.pid_files));
+        for entry in entries.into_iter().flatten() {
+            let Some(path) = self.note(entry).map(|it| it.path()) else { continue };
             let name = path.file_name().and_then(|it| it.to_str()?.strip_suffix(".pid"));
             if let Some(name) = name.filter(|name| self.all.values().all(|it| it.name != *name)) {
-                self.all.extend(Process::open(name, &path));
+                let process = self.note(Process::open(name, &path));
+                self.all.extend(process.flatten());
             }
         }
+    }
+
+    /// A file or a process that is gone is no failure. `pidfd_open` refuses an ID that now belongs to a thread.
+    fn note<T>(&mut self, result: io::Result<T>) -> Option<T> {
+        let is_gone = |error: &io::Error| {
+            matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH | libc::EINVAL))
+        };
+        match result {
+            Ok(value) => return Some(value),
+            Err(error) if is_gone(&error) => {}
+            Err(error) => self.failure = Some(error),
+        }
+        None
     }
 
     fn stop(&mut self, vm: VmId, grace: Duration) {
@@ -137,20 +158,24 @@ impl Processes {
 }
 
 impl Process {
-    /// `None` until the process is a QEMU, and for a file that has outlived its process.
-    fn open(name: &str, pid_file: &Path) -> Option<(i32, Self)> {
-        let pid = fs::read_to_string(pid_file).ok()?.trim().parse().ok().filter(|it| *it > 0)?;
-        let handle = pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()?;
-        let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let uuid = command.split(|it| *it == 0).skip_while(|it| *it != b"-uuid").nth(1)?;
-        let vm = convert::vm_id(str::from_utf8(uuid).ok()?.parse().ok()?);
-        Some((pid, Self { vm, name: name.to_owned(), handle, signalled_at: None }))
+    /// `None` until the process is a QEMU.
+    fn open(name: &str, pid_file: &Path) -> io::Result<Option<(i32, Self)>> {
+        let pid = fs::read_to_string(pid_file)?.trim().parse().ok().filter(|it| *it > 0);
+        let Some((pid, id)) = pid.zip(pid.and_then(Pid::from_raw)) else { return Ok(None) };
+        let handle = pidfd_open(id, PidfdFlags::empty())?;
+        let command = fs::read(format!("/proc/{pid}/cmdline"))?;
+        let uuid = command.split(|it| *it == 0).skip_while(|it| *it != b"-uuid").nth(1);
+        let vm = uuid.and_then(|it| str::from_utf8(it).ok()?.parse().ok()).map(convert::vm_id);
+        Ok(vm.map(|vm| (pid, Self { vm, name: name.to_owned(), handle, signalled_at: None })))
     }
 
     fn has_exited(&self) -> bool {
         poll(&mut [PollFd::new(&self.handle, PollFlags::IN)], Some(&Timespec::default())) == Ok(1)
     }
 }
+
+#[cfg(test)]
+mod failure_tests;
 
 #[cfg(test)]
 mod tests {

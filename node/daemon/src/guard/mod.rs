@@ -79,6 +79,7 @@ struct Guard {
     /// The durable file, or `None` while that is being written.
     stored: Option<Stored>,
     written: Option<Running>,
+    is_write_failing: bool,
     /// Whether the daemon wants no leases any more.
     is_dismissed: bool,
 }
@@ -143,6 +144,7 @@ impl Guard {
             owed: BTreeMap::new(),
             tasks: JoinSet::new(),
             written: None,
+            is_write_failing: false,
             is_dismissed: false,
             files,
         })
@@ -249,7 +251,12 @@ impl Guard {
             watchdog: self.watchdog.saved(),
         };
         if self.written.as_ref() != Some(&running) {
-            self.written = self.files.write_running(&running).ok().map(|()| running);
+            let result = self.files.write_running(&running);
+            if let (Err(error), false) = (&result, self.is_write_failing) {
+                warn!("{error}; a restart of the guard would lose its leases");
+            }
+            self.is_write_failing = result.is_err();
+            self.written = result.ok().map(|()| running);
         }
     }
 

@@ -38,7 +38,10 @@ pub(super) async fn serve(
 ) {
     let exchanges = Arc::new(Semaphore::new(EXCHANGES));
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
+        let failed = |error: &_| {
+            lifeboat_hypervisor::retries::failed("accept a connection for members or leases", error)
+        };
+        let Ok((stream, _)) = listener.accept().await.inspect_err(failed) else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };

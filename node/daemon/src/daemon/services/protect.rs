@@ -92,7 +92,7 @@ async fn protect_new(
     let mut seen = before.clone();
     seen.vms.extend(driver.protected().iter().map(|it| it.vm));
     let state_dir = file.with_file_name("");
-    seen.vms.extend(spawn_blocking(move || notes::unprotected(&state_dir)).await?);
+    seen.vms.extend(spawn_blocking(move || notes::unprotected(&state_dir)).await??);
     let mut new = hypervisor.vms().await?;
     new.retain(|vm| {
         !seen.vms.contains(&vm.id) && !convert::vm(vm.clone(), false, false).is_pinned()

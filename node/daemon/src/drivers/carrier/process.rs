@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io, path::Path, time::Duration};
 
-use lifeboat_carrier::{Client, GuestState, MoveState};
+use lifeboat_carrier::{Client, ClientError, GuestState, MoveState};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
 
@@ -32,13 +32,26 @@ pub enum End {
     NoneRuns,
 }
 
-/// The moves of the carrier that listens on a socket whose guests would end with it. One that does not answer has
-/// none that anybody knows of.
-pub async fn would_end(socket: &Path) -> Vec<String> {
-    let Ok(client) = Client::connect(socket).await else { return Vec::new() };
-    let moves = client.status().await.map_or_else(|_| Vec::new(), |status| status.moves);
+/// The moves of the carrier that listens on a socket whose guests would end with it.
+///
+/// # Errors
+/// A sentence, if a carrier listens and does not answer.
+pub async fn would_end(socket: &Path) -> Result<Vec<String>, String> {
+    // `end` reports why it cannot be reached.
+    let Ok(client) = Client::connect(socket).await else { return Ok(Vec::new()) };
+    let moves = match client.status().await {
+        Ok(status) => status.moves,
+        Err(ClientError::Disconnected) => Vec::new(),
+        Err(error) => {
+            let process = client.process().map_or("it".into(), |it| format!("process {it}"));
+            return Err(format!(
+                "the carrier was not stopped, because it does not say whether a post-copy guest depends on it \
+                 ({error}); repeat the command, or kill {process} if no VM is migrating"
+            ));
+        }
+    };
     let open = moves.into_iter().filter(|one| !matches!(one.state, MoveState::Closed { .. }));
-    open.filter(|one| one.guest == GuestState::Ahead).map(|one| one.move_id).collect()
+    Ok(open.filter(|one| one.guest == GuestState::Ahead).map(|one| one.move_id).collect())
 }
 
 /// Ends the carrier that listens on a socket, and waits until it has ended.

@@ -9,7 +9,7 @@ use std::{
 
 use futures::future::join_all;
 use lifeboat_hypervisor::{
-    Copy, Hypervisor, VmId,
+    Copy, Hypervisor, HypervisorError, VmId,
     guests::{Check, Service},
 };
 use lifeboat_protocol::{
@@ -95,14 +95,20 @@ impl Boots {
         lock(&self.watched).iter().map(|(vm, (boot, _))| (*vm, boot.clone())).collect()
     }
 
-    async fn service(&self, vm: VmId) -> Service {
-        self.hypervisor
-            .policies(&[vm])
-            .await
-            .ok()
-            .and_then(|mut it| it.remove(&vm))
-            .unwrap_or_default()
-            .service
+    async fn service(&self, vm: VmId) -> Result<Service, HypervisorError> {
+        Ok(self.hypervisor.policies(&[vm]).await?.remove(&vm).unwrap_or_default().service)
+    }
+
+    /// A policy that cannot be read must not keep a VM from booting. `loss`: what follows for the VM.
+    async fn service_or_none(&self, vm: VmId, loss: &str) -> Service {
+        let why = match self.service(vm).await {
+            Ok(service) => return service,
+            Err(why) => why,
+        };
+        let name = self.name(vm).await;
+        let text = problem!(ServiceNotReady, "{name} {loss}: {why}; check its console");
+        self.notify(NoticeKind::Failed, text);
+        Service::default()
     }
 
     async fn name(&self, vm: VmId) -> String {
@@ -124,7 +130,8 @@ impl Boots {
 
     /// Call it when a guest has begun to boot.
     pub(crate) async fn watch(self: &Arc<Self>, vm: VmId) {
-        let (at_ms, began, service) = (files::now_ms(), Instant::now(), self.service(vm).await);
+        let (at_ms, began) = (files::now_ms(), Instant::now());
+        let service = self.service_or_none(vm, "is not checked after its boot").await;
         lock(&self.watched).remove(&vm).inspect(|(_, earlier)| earlier.abort());
         let Some(check) = service.ready else { return };
         let (this, name) = (Arc::clone(self), self.name(vm).await);
@@ -156,8 +163,10 @@ impl Boots {
         if is_due.await {
             return Readiness::Pending;
         }
-        match (self.hypervisor.look(vm).await, self.service(vm).await.ready) {
-            (Ok(Copy::Running), Some(check)) if self.check(vm, check).await.is_err() => {
+        match (self.hypervisor.look(vm).await, self.service(vm).await.map(|it| it.ready)) {
+            // Whoever asks has a time limit.
+            (Err(_), _) | (Ok(Copy::Running), Err(_)) => Readiness::Pending,
+            (Ok(Copy::Running), Ok(Some(check))) if self.check(vm, check).await.is_err() => {
                 Readiness::Pending
             }
             (Ok(Copy::Running), _) => Readiness::Ready,
@@ -184,7 +193,8 @@ impl Boots {
     }
 
     async fn await_needed(&self, client: &Client, vm: VmId) {
-        let service = self.service(vm).await;
+        let service =
+            self.service_or_none(vm, "boots without waiting for the VMs that it needs").await;
         let limit = service.timeout();
         // A VM in between that migrates live is ready all the time, although what it needs may restart.
         let (own, direct) = (convert::vm_id(vm), service.after.clone());

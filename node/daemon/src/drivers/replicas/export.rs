@@ -6,9 +6,8 @@ use std::{
 };
 
 use futures::future::join_all;
-use lifeboat_hypervisor::{VmId, replicas::Definition};
+use lifeboat_hypervisor::{VmId, replicas::Definition, retries};
 use tokio::time::Instant;
-use tracing::debug;
 
 use super::{ANSWER_WITHIN, Request, Service, ask};
 use crate::{
@@ -39,7 +38,10 @@ impl Service {
             let definitions = match self.definitions().await {
                 Ok(definitions) => definitions,
                 Err(why) => {
-                    debug!(%why, "cannot read the VMs' definitions");
+                    retries::failed(
+                        "read the definitions that other hosts keep for a recovery",
+                        why,
+                    );
                     continue;
                 }
             };
@@ -55,7 +57,7 @@ impl Service {
             for (host, result) in due.into_iter().zip(results) {
                 match result {
                     Err(why) if !matches!(why, RequestError::Unsupported(_)) => {
-                        debug!(host, %why, "cannot store the VMs' definitions")
+                        retries::failed(format!("store the VMs' definitions on {host}"), why)
                     }
                     _ => drop(sent.insert(host.clone(), (index.clone(), Instant::now()))),
                 }

@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use lifeboat_hypervisor::{
     VmId,
     replicas::{Protected, Replica, Terms},
+    retries,
 };
 use lifeboat_protocol::{output::NoticeKind, ownership::Cause};
 
@@ -31,7 +32,7 @@ impl Service {
                     self.delete_obsolete(client, &protected).await;
                 }
                 if let Err(why) = self.follow_owner(client, &protected).await {
-                    tracing::debug!(%vm, %why, "cannot pass on the VM's protection yet");
+                    retries::failed(format!("pass on the protection of VM {vm}"), why);
                 }
             }
         }
@@ -76,16 +77,21 @@ impl Service {
         loop {
             sleep(SUPERSEDED_EVERY).await;
             let mut reports = BTreeMap::new();
-            for replica in self.driver().replicas().await.unwrap_or_default() {
+            let replicas = self.driver().replicas().await;
+            let replicas = replicas.inspect_err(|why| retries::failed("list the replicas", why));
+            for replica in replicas.unwrap_or_default() {
                 if let Err(why) = self.offer_protection(client, &replica).await {
-                    tracing::debug!(vm = replica.name, %why, "cannot pass on the VM's protection yet");
+                    retries::failed(format!("pass on the protection of VM {}", replica.vm), why);
                 }
                 if !self.is_superseded(client, &replica, &mut reports).await {
                     continue;
                 }
                 self.witness.withdraw(replica.vm);
                 if let Err(error) = self.driver().delete_replaced_replica(replica.vm).await {
-                    tracing::debug!(vm = replica.name, %error, "cannot delete a superseded replica yet");
+                    retries::failed(
+                        format!("delete the superseded replica of VM {}", replica.vm),
+                        error,
+                    );
                 }
             }
         }

@@ -81,27 +81,23 @@ impl Gatekeeper {
         self.gate.watch(changed).await;
     }
 
-    /// `is_fresh`: list them even if no change has been reported.
+    /// `is_fresh`: list them even if no change has been reported. Empty after a failure, which [`Self::update`] reports.
     pub(super) async fn marked(&self, is_fresh: bool) -> Marked {
         let mut written = self.written.lock().await;
         written.marked.take_if(|_| is_fresh);
-        self.list_marks(&mut written).await
+        self.list_marks(&mut written).await.unwrap_or_default()
     }
 
     /// Each step of a handover comes through here, so the marks are listed only if they may have changed.
-    async fn list_marks(&self, written: &mut Written) -> Marked {
+    async fn list_marks(&self, written: &mut Written) -> io::Result<Marked> {
         let has_changed = self.have_marks_changed.swap(false, Relaxed);
         written.marked.take_if(|(at, _)| has_changed || at.elapsed() >= RECONCILE_EVERY);
         if let Some((_, marked)) = &written.marked {
-            return marked.clone();
+            return Ok(marked.clone());
         }
         let gate = self.gate.clone();
-        let marked = match spawn_blocking(move || gate.marked()).await {
-            Ok(marked) => marked,
-            // The runtime is shutting down. An empty list would hide a start.
-            Err(_) => self.gate.marked(),
-        };
-        written.marked.insert((Instant::now(), marked)).1.clone()
+        let marked = spawn_blocking(move || gate.marked()).await??;
+        Ok(written.marked.insert((Instant::now(), marked)).1.clone())
     }
 
     /// Brings the gate up to date. Returns the fences, unless the protocol has yet to decide.
@@ -115,7 +111,7 @@ impl Gatekeeper {
                 Some(spawn_blocking(move || gate.publish(&copy).map(|()| copy)).await??);
         }
         // A start that has missed these fences has left its mark before.
-        let Marked { starting, released, .. } = self.list_marks(&mut written).await;
+        let Marked { starting, released, .. } = self.list_marks(&mut written).await?;
         let closed = fences.iter().filter(|(_, (name, _))| !released.contains(name));
         let closed = closed.map(|(vm, _)| *vm).collect();
         self.decider.gate_closed(closed, starting).await;
@@ -135,7 +131,10 @@ impl Gatekeeper {
     pub(super) async fn report_starts(&self) {
         let mut written = self.written.lock().await;
         written.marked = None;
-        self.decider.set_starting(self.list_marks(&mut written).await.starting).await;
+        // Otherwise the known starts still count, and `update` reports the failure.
+        if let Ok(marked) = self.list_marks(&mut written).await {
+            self.decider.set_starting(marked.starting).await;
+        }
     }
 
     /// The fences that the gate has.

@@ -10,6 +10,7 @@ use futures::future::join_all;
 use lifeboat_hypervisor::{
     VmId,
     replicas::{Remembered, Summary},
+    retries,
 };
 use lifeboat_protocol::Node;
 use tokio::time::{Instant, sleep};
@@ -70,7 +71,7 @@ impl Service {
                 if (has_all || policy.is_some())
                     && let Err(error) = self.driver().adopt_policy(vm, policy).await
                 {
-                    tracing::debug!(%vm, %error, "cannot give the VM its policy yet");
+                    retries::failed(format!("give VM {vm} its policy back"), error);
                 }
             }
         }
@@ -154,7 +155,7 @@ impl Service {
                 let id = convert::vm_id(vm);
                 let is_own = self.decider.read(move |node, now| node.may_start(now, id)).await;
                 if is_own && let Err(error) = self.driver().merge_overlays(vm).await {
-                    tracing::debug!(%vm, %error, "cannot merge the VM's overlays yet");
+                    retries::failed(format!("merge the overlays of VM {vm}"), error);
                 }
             }
             if forgotten_at.elapsed() > FORGET_EVERY {
@@ -166,7 +167,7 @@ impl Service {
                 if let Err(error) =
                     self.driver().forget_absent(self.decider.read(owned).await).await
                 {
-                    tracing::debug!(%error, "cannot remove the records of deleted VMs yet");
+                    tracing::warn!(%error, "cannot remove the records of deleted VMs yet");
                 }
             }
         }

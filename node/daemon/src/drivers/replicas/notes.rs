@@ -52,8 +52,22 @@ pub(super) struct Notes {
 }
 
 /// The VMs that an operator has unprotected on this host. Blocks.
-pub(crate) fn unprotected(state_dir: &Path) -> BTreeSet<VmId> {
-    Notes::new(state_dir).unprotected()
+pub(crate) fn unprotected(state_dir: &Path) -> io::Result<BTreeSet<VmId>> {
+    Ok(Notes::new(state_dir).read::<Unprotected>()?.vms)
+}
+
+/// Whether each file is readable, and what follows from giving it up. Blocks.
+pub(crate) fn check(state_dir: &Path) -> [(Result<(), lifeboat_store::Error>, &'static str); 2] {
+    let notes = Notes::new(state_dir);
+    let tests = lifeboat_store::read::<Tests>(&notes.path::<Tests>());
+    let unprotected = lifeboat_store::read::<Unprotected>(&notes.path::<Unprotected>());
+    [
+        (tests.map(drop), "the replicas here then count as untested"),
+        (
+            unprotected.map(drop),
+            "then repeat `lifeboat unprotect` for the VMs that need no replica",
+        ),
+    ]
 }
 
 impl Notes {

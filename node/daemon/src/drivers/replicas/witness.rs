@@ -124,9 +124,20 @@ impl Service {
         });
         let mut vms = BTreeSet::new();
         for definition in definitions.await.unwrap_or_default() {
-            if self.shares_storage(&definition).await {
-                vms.insert(definition.summary.vm);
-            }
+            let vm = definition.summary.vm;
+            let is_shared = match self.driver().shares_storage(definition).await {
+                Ok(is_shared) => is_shared,
+                // The declaration stays as it is while libvirt or the storage does not answer.
+                Err(why) => {
+                    lifeboat_hypervisor::retries::failed(
+                        format!("check whether this host has the storage of VM {vm}"),
+                        why,
+                    );
+                    let id = convert::vm_id(vm);
+                    self.decider.read(move |node, _| node.standing_by().contains(&id)).await
+                }
+            };
+            vms.extend(is_shared.then_some(vm));
         }
         vms
     }

@@ -50,7 +50,10 @@ use crate::{
     preflight::{Assessment, Disposition, FileDecision, Finding, Mapping},
 };
 
-pub(super) use self::{files::in_use, occupant::overlays_beside};
+pub(super) use self::{
+    files::in_use,
+    occupant::{list_overlays, overlays_beside, unlisted},
+};
 
 /// The libvirt version that introduced `migrate_disks_detect_zeroes`.
 const MIRRORS_HOLES_SINCE: u32 = 10_009_000;

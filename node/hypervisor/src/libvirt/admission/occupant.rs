@@ -1,13 +1,13 @@
 //! Decides whether a file that no VM of this host uses may make way for a copy.
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
 };
 
 use super::files::{Destination, in_use};
 use crate::{
-    files::{access, image::Qcow2, paths, provenance::Origin, status::Filesystem},
+    files::{access, if_present, image::Qcow2, paths, provenance::Origin, status::Filesystem},
     libvirt::{
         disks::overlay,
         needs::{Item, Kind, Local, Role, placement::Occupant},
@@ -71,8 +71,9 @@ pub(super) fn check(
         !is_ours && own_paths.all(|path| path != *overlay && paths::partial(&path) != *overlay)
     };
     // An interrupted migration can leave its temporary overlay. That is kept with an image that is kept.
-    if let Some(overlay) = overlays_beside(&own.resolved)
-        .find(|it| is_foreign(it) && !overlay::is_leftover(it, &own.resolved))
+    let overlays = list_overlays(&own.resolved).map_err(|error| unlisted(&own.resolved, &error))?;
+    if let Some(overlay) =
+        overlays.iter().find(|it| is_foreign(it) && !overlay::is_leftover(it, &own.resolved))
     {
         // A round writes the disk under another name, and leaves this file alone.
         if manifest.is_round() && item.writable {
@@ -85,9 +86,8 @@ pub(super) fn check(
         }
         return Err(in_use(&own.resolved, &format!("the image {}", overlay.display())));
     }
-    let may_delete = is_own
-        && !destination.has_hidden_uses
-        && !(may_make_way && overlays_beside(&own.resolved).any(|it| is_kept(&it)));
+    let may_delete =
+        is_own && !destination.has_hidden_uses && !(may_make_way && overlays.iter().any(is_kept));
     if !may_delete {
         findings.push(Finding::warning(
             "file-kept",
@@ -100,15 +100,42 @@ pub(super) fn check(
 
 /// The images in the same directory that have this backing file, whether or not a VM uses them. Replicas say
 /// themselves what they need.
-pub(crate) fn overlays_beside(path: &Path) -> impl Iterator<Item = PathBuf> {
+pub(crate) fn list_overlays(path: &Path) -> io::Result<Vec<PathBuf>> {
     let backing = |image: &Path| {
         Qcow2::read(&access::open(image).ok()?).ok()??.backing_path(image)?.canonicalize().ok()
     };
-    let files = fs::read_dir(paths::directory(path))
+    let directory = paths::directory(path);
+    let list = || fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>();
+    let files = if_present(access::or_as_owner(directory, list))?
         .into_iter()
-        .flatten()
         .flatten()
         .filter(|entry| !entry.file_name().to_string_lossy().contains(replica::MARK))
         .map(|entry| entry.path());
-    files.filter(move |file| file.is_file() && backing(file).as_deref() == Some(path))
+    Ok(files.filter(|file| file.is_file() && backing(file).as_deref() == Some(path)).collect())
+}
+
+/// The same, with none in a directory that cannot be listed. It must not decide whether a file is deleted.
+pub(crate) fn overlays_beside(path: &Path) -> impl Iterator<Item = PathBuf> {
+    list_overlays(path).unwrap_or_default().into_iter()
+}
+
+/// The blocker for a failure of [`list_overlays`].
+pub(crate) fn unlisted(path: &Path, error: &io::Error) -> Finding {
+    in_use(
+        path,
+        &format!("an image beside it, perhaps, since its directory cannot be listed ({error})"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_directory_that_cannot_be_listed_is_not_taken_for_empty() {
+        let top = tempfile::tempdir().unwrap();
+        let directory = top.path().join("images");
+        let list = || super::list_overlays(&directory.join("base"));
+        assert!(list().unwrap().is_empty());
+        std::os::unix::fs::symlink(&directory, &directory).unwrap();
+        assert!(list().is_err());
+    }
 }

@@ -3,7 +3,7 @@
 //! Invariant: the record says `frozen` from before a freeze is requested until a thaw has succeeded. A freeze that has
 //! timed out may still take effect, also after a migration.
 
-use std::{fs, sync::Arc, thread};
+use std::{fs, sync::Arc};
 
 use virt::{domain::Domain, error::Error, sys};
 
@@ -47,7 +47,7 @@ pub(super) fn thaw(host: &Host, domain: Option<&Domain>, vm: VmId) -> Result<(),
         if let Err(error) = bounded(host, domain, jobs::thaw)
             && (domain.is_active()? || is_saved())
         {
-            tracing::debug!(%vm, reason = error.message(), "cannot thaw the guest's file systems; retrying");
+            crate::retries::failed(thawing(vm), error.message());
             return Ok(());
         }
     }
@@ -61,11 +61,15 @@ pub(super) fn thaw_soon(host: &Arc<Host>, vm: VmId) {
     }
     let Ok(question) = host.client.open_question(vm, FREEZE) else { return };
     let host = Arc::clone(host);
-    // The next upkeep tries again.
-    let _ = thread::Builder::new().name("thaw".into()).spawn(move || -> Result<(), Failure> {
+    let work = move || {
         let (_question, connection) = (question, link::open(&host.config.uri)?);
         thaw(&host, calls::find(&connection, vm)?.as_ref(), vm)
-    });
+    };
+    super::upkeep::attempt("thaw", thawing(vm), work);
+}
+
+fn thawing(vm: VmId) -> String {
+    format!("thaw the file systems of VM {vm}")
 }
 
 /// Open from a round's freeze to its thaw, and during a later thaw.

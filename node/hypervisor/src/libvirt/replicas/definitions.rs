@@ -153,7 +153,11 @@ pub(super) async fn all(
                     let cached = table.entry(vm).or_default();
                     match read {
                         Ok(Some(definition)) => cached.definition = Some(definition),
-                        _ => cached.asked = None,
+                        Ok(None) => cached.asked = None,
+                        Err(failure) => {
+                            cached.asked = None;
+                            crate::retries::failed(format!("read the definition of VM {vm}, which other hosts keep for its recovery"), failure);
+                        }
                     }
                     Ok(())
                 },

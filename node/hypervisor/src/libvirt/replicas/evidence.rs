@@ -138,8 +138,10 @@ impl Files<'_> {
                 || overlay::is_outdated(it, &resolved)
                 || it.to_string_lossy().ends_with(backup::SCRATCH)
         };
-        let image =
-            admission::overlays_beside(&resolved).find(|it| !(is_replaced && is_left(it)))?;
+        let image = match admission::list_overlays(&resolved) {
+            Ok(all) => all.into_iter().find(|it| !(is_replaced && is_left(it)))?,
+            Err(error) => return Some(admission::unlisted(path, &error)),
+        };
         Some(admission::in_use(path, &format!("the image {}", image.display())))
     }
 

@@ -192,7 +192,8 @@ fn is_needed_here(
         file.nlink() > 1 + own_names as u64
             || uses.iter().any(|other| other.path == *resolved || other.unreadable)
             || overlay::is_open(resolved).unwrap_or(true)
-            || admission::overlays_beside(resolved).any(|it| !overlay::is_leftover(&it, resolved))
+            || !admission::list_overlays(resolved)
+                .is_ok_and(|all| all.iter().all(|it| overlay::is_leftover(it, resolved)))
     }))
 }
 

@@ -183,8 +183,9 @@ impl Replication {
                     upkeep::run(replication, connection);
                     maintain_points(&replication.host, connection)
                 };
-            // The loss of libvirt is reported elsewhere.
-            let _ = on_thread(self, "look at protected VMs", work).await;
+            if let Err(error) = on_thread(self, "look at protected VMs", work).await {
+                crate::retries::failed("maintain the replicas and recovery points", error);
+            }
         }
     }
 
@@ -460,11 +461,12 @@ fn finish_deletions(host: &Host, connection: &Connect, vm: VmId) -> Result<(), F
 
 fn maintain_points(host: &Arc<Host>, connection: &Connect) -> Result<(), Failure> {
     let histories = host.records.histories.vms();
-    // Points only stay longer without it.
-    let _ = host.records.histories.running_time.save_if_due();
+    if let Err(error) = host.records.histories.running_time.save_if_due() {
+        crate::retries::failed("store the time by which recovery points expire", error);
+    }
     for vm in BTreeSet::from_iter([host.records.replicas.vms(), histories.clone()].concat()) {
         if let Err(failure) = finish_deletions(host, connection, vm) {
-            tracing::debug!(%vm, %failure, "cannot delete what a replica no longer needs");
+            crate::retries::failed(format!("delete the spare files of VM {vm}'s replica"), failure);
         }
     }
     histories.iter().for_each(|vm| seal::soon(host, *vm));

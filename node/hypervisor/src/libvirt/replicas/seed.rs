@@ -11,7 +11,7 @@ use std::{
 use crate::{
     files::{at, image, paths},
     libvirt::{
-        admission::{Decision, overlays_beside},
+        admission::{Decision, list_overlays},
         api::failure::Failure,
         disks::retired,
         host::Host,
@@ -63,7 +63,7 @@ pub(super) fn take_over(
                 "the replica's host is confined; rename {path} to {} there",
                 file.display()
             ));
-        } else if let Some(overlay) = overlays_beside(&to.path.canonicalize()?).next() {
+        } else if let Some(overlay) = list_overlays(&to.path.canonicalize()?)?.first() {
             return refuse(format!(
                 "{path} is the backing file of {}; move both away and put the carried copy there",
                 overlay.display()

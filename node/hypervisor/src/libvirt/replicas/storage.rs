@@ -85,7 +85,7 @@ pub(super) fn release(
             && !Filesystem::of(&path)?.networked
             && uses.iter().all(|other| other.path != path && !other.unreadable)
             && !media::adopt(host, &path)?
-            && admission::overlays_beside(&path).next().is_none();
+            && admission::list_overlays(&path)?.is_empty();
         removal::remove_all([paths::partial(&path)].iter().chain(is_spare.then_some(&path)))?;
         if is_spare {
             host.records.provenance.clear(&path)?;

@@ -63,8 +63,23 @@ pub(super) fn run(replication: &Arc<Replication>, connection: &Connect) {
         match needs_settling(&replication.host, connection, vm) {
             Ok(true) => settle_soon(replication, vm),
             Ok(false) => {}
-            Err(failure) => tracing::debug!(%vm, %failure, "cannot look at a protected VM"),
+            Err(failure) => {
+                crate::retries::failed(format!("examine the protected VM {vm}"), failure)
+            }
         }
+    }
+}
+
+/// Makes one attempt on a thread of its own. After a failure, the next upkeep makes another.
+pub(super) fn attempt(
+    thread: &str,
+    what: String,
+    work: impl FnOnce() -> Result<(), Failure> + Send + 'static,
+) {
+    let own = what.clone();
+    let work = move || work().unwrap_or_else(|failure| crate::retries::failed(own, failure));
+    if let Err(error) = thread::Builder::new().name(thread.into()).spawn(work) {
+        crate::retries::failed(what, error);
     }
 }
 

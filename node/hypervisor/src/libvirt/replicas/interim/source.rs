@@ -188,8 +188,8 @@ pub(crate) fn let_go_soon(host: &Arc<Host>, vm: VmId, domain: &Domain) {
     }
     let Ok(question) = host.client.open_question(vm, CAPTURE) else { return };
     let host = Arc::clone(host);
-    // The next upkeep tries again.
-    let _ = thread::Builder::new().name("let-go".into()).spawn(move || -> Result<(), Failure> {
+    let work = format!("release VM {vm} from an interrupted capture");
+    crate::libvirt::replicas::upkeep::attempt("let-go", work, move || {
         let (_question, connection) = (question, link::open(&host.config.uri)?);
         calls::find(&connection, vm)?.map_or(Ok(()), |it| overlays::let_go(&it))
     });
