@@ -41,7 +41,10 @@ async fn cancel(daemon: &Daemon, args: &CancelArgs) -> Result<(), Failure> {
     cancelled.iter().try_for_each(|one| print(&what_it_is_now(one)))?;
     // What was asked for is done, whatever becomes of this.
     let status = daemon.ask::<Status>(&Request::Status).await;
-    let unheard = status.map(|status| unheard(&cancelled, &status)).unwrap_or_default();
+    let unheard = crate::connect::optional(
+        "which hosts have not heard of this",
+        status.map(|status| unheard(&cancelled, &status)),
+    );
     if !unheard.is_empty() {
         remark(&words::learn_later(&unheard));
     }

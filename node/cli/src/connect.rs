@@ -108,6 +108,19 @@ impl Daemon {
     }
 }
 
+/// An addition to a command's output, which the command can do without. A daemon that refuses has nothing to add.
+/// One that does not answer may have, so that gets a warning.
+pub(super) fn optional<T: Default>(what: &str, answer: Result<T, Failure>) -> T {
+    if let Some(why) = answer.as_ref().err().filter(|_| is_unanswered(&answer)) {
+        super::output::remark(&format!("warning: cannot show {what}: {why}"));
+    }
+    answer.unwrap_or_default()
+}
+
+pub(super) fn is_unanswered<T>(answer: &Result<T, Failure>) -> bool {
+    matches!(answer, Err(Failure::NoAnswer { .. } | Failure::Client(_)))
+}
+
 /// An answer of many parts.
 pub(super) struct Answers {
     client: ControlClient,

@@ -17,7 +17,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Empty if the daemon cannot tell.
 pub(super) async fn all(daemon: &Daemon) -> Vec<VmName> {
-    daemon.call(&OwnerRequest::Names {}, PATIENCE).await.unwrap_or_default()
+    let names = daemon.call(&OwnerRequest::Names {}, PATIENCE).await;
+    crate::connect::optional("or match the names that managers give their VMs", names)
 }
 
 /// Asks the other hosts only if a word may be a manager's name.

@@ -59,9 +59,19 @@ pub(super) struct RestoreArgs {
 
 pub(super) async fn run(daemon: &Daemon, args: &RestoreArgs) -> Result<(), Failure> {
     let plan = request(daemon, args, args.id.clone(), true).await?;
-    // An earlier daemon cannot check.
-    let checked: WayBack =
-        daemon.check(&SteeringRequest::WayBack { vms: plan.vms.clone() }).await.unwrap_or_default();
+    let checked = match daemon.check(&SteeringRequest::WayBack { vms: plan.vms.clone() }).await {
+        Ok(checked) => checked,
+        // An earlier daemon cannot check.
+        Err(Failure::Refused(why)) if is_unknown_op(&why) => WayBack::default(),
+        Err(why) => {
+            let text = problem!(
+                VmUnchecked,
+                "it was not checked whether the VMs can return, and which volumes they overwrite: {}",
+                why.problem().text
+            );
+            WayBack { obstacles: vec![text.into()], ..WayBack::default() }
+        }
+    };
     match args.client.json {
         true => print_json_line(&json!({ "plan": with_keys(json!(plan), &checked) }))?,
         false => print(&render(&plan, &checked))?,

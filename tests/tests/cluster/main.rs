@@ -40,6 +40,7 @@ mod stewards_killed;
 mod stopped;
 mod strangers;
 mod two_initiators;
+mod unanswered;
 mod undisturbed;
 mod wan_cut;
 mod web_page;

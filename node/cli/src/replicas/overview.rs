@@ -1,6 +1,6 @@
 //! The replicas and owners as `status`, `doctor` and the dashboard show them.
 //!
-//! Invariant: collecting them never fails. A daemon that is too old or too slow has none to show.
+//! Invariant: collecting them never fails. A daemon that is too old has none to show, and one that is too slow is said to be.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use crate::{
         replicas::{ReplicaInfo, ReplicaRequest, Replicas},
         survival::{Survival, SurvivalRequest},
     },
-    connect::Daemon,
+    connect::{Daemon, is_unanswered, optional},
     failure::Failure,
     gate::Gate,
     problem::Problem,
@@ -35,6 +35,9 @@ pub(crate) struct Overview {
     pub(crate) replicas: Vec<ReplicaInfo>,
     /// Hosts that were not asked or did not answer in time.
     pub(crate) replicas_unknown_on: Vec<String>,
+    /// The lists that are empty only because the daemon has not answered.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unanswered: Vec<&'static str>,
     /// Only if there are replicas, since the daemon has to plan for them.
     pub(crate) evacuation_times: Vec<EvacuationTime>,
     #[serde(skip)]
@@ -44,7 +47,7 @@ pub(crate) struct Overview {
 /// The age of each VM's newest recovery point that can boot, by its id.
 pub(crate) async fn replica_ages(daemon: &Daemon) -> BTreeMap<String, u64> {
     let listed = daemon.call::<Replicas>(&ReplicaRequest::Replicas { local: false }, PATIENT).await;
-    let mut replicas = listed.unwrap_or_default().replicas;
+    let mut replicas = optional("the ages of the replicas", listed).replicas;
     replicas.retain(|one| !one.unbootable);
     replicas.sort_by_key(|one| std::cmp::Reverse(one.age_s));
     replicas.into_iter().filter_map(|one| Some((one.id, one.age_s?))).collect()
@@ -64,11 +67,14 @@ impl Overview {
     /// Settles for this host's own list if the others take longer than `patience`.
     pub(crate) async fn take(daemon: &Daemon, patience: Duration) -> Self {
         let list = async |local| {
-            daemon.call::<Replicas>(&ReplicaRequest::Replicas { local }, patience).await.ok()
+            daemon.call::<Replicas>(&ReplicaRequest::Replicas { local }, patience).await
         };
         let owners = daemon.call::<Owners>(&OwnerRequest::Owners {}, PATIENT);
         let (all, own, owners) = tokio::join!(list(false), list(true), owners);
-        let Replicas { mut replicas, unreachable, .. } = all.or(own).unwrap_or_default();
+        let (listed, mut unanswered) = (all.or(own), Vec::new());
+        unanswered.extend(is_unanswered(&listed).then_some("replicas"));
+        unanswered.extend(is_unanswered(&owners).then_some("owners"));
+        let Replicas { mut replicas, unreachable, .. } = listed.unwrap_or_default();
         replicas.sort_by_key(|one| {
             (!one.overdue, one.problem.is_none(), one.age_s.map(std::cmp::Reverse))
         });
@@ -79,6 +85,7 @@ impl Overview {
         Self {
             replicas,
             replicas_unknown_on: unreachable,
+            unanswered,
             evacuation_times,
             owners: owners.unwrap_or_default(),
         }

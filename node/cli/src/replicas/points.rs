@@ -119,8 +119,10 @@ pub(crate) async fn services(daemon: &Daemon, full: &FullReport) -> Vec<ServiceI
     if booted.is_empty() {
         return Vec::new();
     }
-    let mut all: Vec<ServiceInfo> =
-        daemon.ask(&PointRequest::Services {}).await.unwrap_or_default();
+    let mut all: Vec<ServiceInfo> = crate::connect::optional(
+        "whether the booted VMs are ready",
+        daemon.ask(&PointRequest::Services {}).await,
+    );
     all.retain(|it| booted.contains(&(&it.id, &it.host)));
     all.sort_by_key(|it| it.booted_at_ms);
     all

@@ -242,9 +242,12 @@ fn question(
 
 /// The claim that is needed for VMs which have opted in to failover.
 async fn stays_unrecovered(daemon: Option<&Daemon>, vms: &[Release]) -> Option<String> {
-    let state = crate::failover::take(daemon?, false).await.ok()?;
-    let acting = state.vms.iter().filter(|it| !it.report_only).map(|it| &it.name);
-    let names = Vec::from_iter(acting.filter(|name| vms.iter().any(|it| it.name == **name)));
+    let state = crate::failover::take(daemon?, false).await;
+    let may_fail_over = |name: &&String| match &state {
+        Ok(state) => state.vms.iter().any(|it| !it.report_only && it.name == **name),
+        Err(_) => crate::connect::is_unanswered(&state),
+    };
+    let names = Vec::from_iter(vms.iter().map(|it| &it.name).filter(may_fail_over));
     (!names.is_empty()).then(|| {
         format!(
             "No other host has recovered these VMs by unattended failover, or will, for example because it or the \

@@ -74,7 +74,8 @@ pub(super) async fn run(daemon: &Daemon, args: &UnprotectArgs) -> Result<(), Fai
             print(&format!("Deleted the {}.{}", title(one), points.unwrap_or_default()))?;
         }
     }
-    let opted_in = crate::failover::take(daemon, false).await.map(|it| it.vms).unwrap_or_default();
+    let opted_in = crate::failover::take(daemon, false).await.map(|it| it.vms);
+    let opted_in = crate::connect::optional("which of these VMs can no longer fail over", opted_in);
     for vm in opted_in.iter().filter(|vm| changed.replicas.iter().any(|it| it.id == vm.id)) {
         let name = legible::name(&vm.name);
         remark(&format!(

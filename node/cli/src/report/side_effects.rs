@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use crate::{
     api::{at_risk::AtRisk, savings::FullReport, steering::SteeringRequest},
-    connect::Daemon,
+    connect::{Daemon, optional},
 };
 
 /// Asks the hosts of the arrived VMs. If the daemon cannot, all those VMs count as unknown.
@@ -16,7 +16,7 @@ pub(crate) async fn add_to(full: &mut FullReport, daemon: &Daemon) {
         ..AtRisk::default()
     }));
     let request = SteeringRequest::FailedRestarts { id: full.report.evacuation.id.clone() };
-    full.failed_restarts = daemon.ask(&request).await.unwrap_or_default();
+    full.failed_restarts = optional("the failed restarts", daemon.ask(&request).await);
 }
 
 /// Empty, or paragraphs that each begin with an empty line.

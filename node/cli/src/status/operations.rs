@@ -6,6 +6,7 @@ use super::SHOWN_FOR_MS;
 use crate::{
     api::operations::{OperationInfo, OperationRequest},
     connect::Daemon,
+    failure::Failure,
     problem::Problem,
     render::operations::operation_table,
 };
@@ -13,9 +14,8 @@ use crate::{
 /// Longer than the daemon waits for other hosts.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// A daemon that is too old or too slow has none to show.
-pub(super) async fn take(daemon: &Daemon) -> Vec<OperationInfo> {
-    daemon.call(&OperationRequest::Operations {}, PATIENCE).await.unwrap_or_default()
+pub(super) async fn take(daemon: &Daemon) -> Result<Vec<OperationInfo>, Failure> {
+    daemon.call(&OperationRequest::Operations {}, PATIENCE).await
 }
 
 pub(super) fn problems(all: &[OperationInfo]) -> impl Iterator<Item = Problem> {

@@ -50,12 +50,16 @@ pub(super) struct Standby {
 impl Standby {
     pub(super) async fn take(daemon: &Daemon, gate: Option<Gate>) -> Self {
         let request = FailoverRequest::Failover { tests_agents: false, always: false };
-        let (overview, operations, survival, failover) = tokio::join!(
+        let (mut overview, operations, survival, failover) = tokio::join!(
             Overview::take(daemon, PATIENCE),
             super::operations::take(daemon),
             survival(daemon, PATIENCE, false),
             daemon.call(&request, FAILOVER_WITHIN)
         );
+        overview
+            .unanswered
+            .extend(crate::connect::is_unanswered(&operations).then_some("operations"));
+        let operations = operations.unwrap_or_default();
         let mut fences = overview.fences(gate.as_ref());
         let of_fences = fences.iter().map(|(vm, fence)| fence_trouble(vm, fence).into());
         let problems = super::operations::problems(&operations)
@@ -86,8 +90,18 @@ impl Standby {
         }
     }
 
-    /// Empty without replicas.
     pub(super) fn section(&self) -> String {
+        match self.overview.unanswered.join(", ") {
+            lists if lists.is_empty() => self.replicas(),
+            lists => format!(
+                "{}\nNot shown, because the daemon has not answered: {lists}.\n",
+                self.replicas()
+            ),
+        }
+    }
+
+    /// Empty without replicas.
+    fn replicas(&self) -> String {
         let Overview { replicas, replicas_unknown_on, evacuation_times, .. } = &self.overview;
         if replicas.is_empty() {
             return String::new();
