@@ -132,7 +132,7 @@ host_spawn() {
     [[ ${3:-} == -- && $# -ge 4 && $task =~ ^[A-Za-z0-9._-]+$ ]] || fail "usage: lab spawn HOST NAME -- CMD..."
     require_host "$name"
     local base=$lab/hosts/$name/spawn/$task
-    rm -f "$base.exit"
+    rm -f "$base.exit" "$base.pid"
     # The command's parent stays to note how it ended; the pid is the command's, inside the host.
     # shellcheck disable=SC2016
     host_enter "$name" bash -c '
@@ -158,6 +158,7 @@ host_kill() {
     local pid_file=$lab/hosts/$name/spawn/$task.pid
     [[ -s $pid_file ]] || fail "nothing named $task was spawned on $name"
     host_enter "$name" kill -s "$signal" "$(<"$pid_file")"
+    [[ $signal != KILL ]] || wait_until 60 "the end of $task on $name" test -e "${pid_file%.pid}.exit"
 }
 
 host_power_cut() {
@@ -193,7 +194,8 @@ host_libvirtd() {
     require_host "$name"
     case ${2:-} in
         start)
-            host_spawn "$name" libvirtd -- libvirtd --listen
+            host_spawn "$name" libvirtd -- env "LD_PRELOAD=$lab/tripwire.so" TRIPWIRE_ALONE=1 \
+                "TRIPWIRE=$lab/shared-images/$name-libvirtd.wire" libvirtd --listen
             wait_until 30 "libvirtd on $name" host_libvirtd_answers "$name"
             ;;
         stop) host_kill "$name" libvirtd TERM ;;

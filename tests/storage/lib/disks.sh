@@ -57,12 +57,10 @@ read_only() { on "$1" mount --bind -o ro "$2" "$2"; } # HOST DIRECTORY
 writable() { on "$1" umount -l "$2"; }                # HOST DIRECTORY
 
 # Daemons that start from now on can be stopped at a sync, as can the programs that they run.
-use_tripwire() {
-    export TRIPWIRE_LIBRARY=$SHARED/tripwire.so
-    gcc -O -Wall -Wextra -Werror -shared -fPIC -o "$TRIPWIRE_LIBRARY" "${lib:?}/tripwire.c"
-}
+use_tripwire() { export TRIPWIRE_LIBRARY=$LIFEBOAT_LAB_DIR/tripwire.so; }
 
-# The host's Nth sync of a path that contains PART never happens, nor does any sync after it.
+# The host's Nth sync of a path that contains PART never happens, nor does any sync after it. With HOST-libvirtd in
+# place of the host, these functions concern its libvirtd, which always has a tripwire.
 arm() { # HOST N [PART]
     disarm "$1"
     echo "$2 ${3:-/}" >"$SHARED/$1.wire.new"

@@ -1,4 +1,4 @@
-// A preloaded library that stops a process at a chosen sync. See disks.sh.
+// A preloaded library that stops a process at a chosen sync. See docs/internals/lab.md.
 //
 // The file $TRIPWIRE holds "N PART". Each fsync, fdatasync and syncfs of a path that contains PART is added to
 // $TRIPWIRE.log. The Nth is written to $TRIPWIRE.hit, and every sync waits while that file exists.
@@ -11,6 +11,11 @@
 #include <string.h>
 #include <sys/syscall.h>
 #include <unistd.h>
+
+// With TRIPWIRE_ALONE, the programs that the process runs do not load this library.
+__attribute__((constructor)) static void load(void) {
+    if (getenv("TRIPWIRE_ALONE")) unsetenv("LD_PRELOAD");
+}
 
 // Appends a line, and returns the file's new length.
 static long append(const char *wire, const char *suffix, const char *text) {
