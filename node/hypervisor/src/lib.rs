@@ -269,7 +269,8 @@ pub trait Hypervisor: Send + Sync + 'static {
 
     /// Destroys and undefines whatever this host has of the VM, and removes what a failed arrival
     /// made beside it. Refuses, as [`forget`](Self::forget) does, where more than a definition would
-    /// be lost with the definition: a saved state, or what the hypervisor knows of snapshots.
+    /// be lost with the definition: a saved state, or what the hypervisor knows of snapshots. libvirt's driver
+    /// also refuses both for a VM that it has recovered, until that begins to leave.
     async fn discard(&self, vm: VmId) -> Result<(), HypervisorError>;
 
     /// Source: removes the remains of a VM that now runs elsewhere.

@@ -21,6 +21,7 @@ HOSTS=()
 . "$lib/owners.sh"
 . "$lib/power.sh"
 . "$lib/networks.sh"
+. "$lib/holds.sh"
 # shellcheck source=/dev/null # It would find the case of this name, which sources this file again.
 . "$lib/disks.sh"
 

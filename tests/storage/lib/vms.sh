@@ -85,6 +85,27 @@ state() { # HOST VM
     virsh_at "$1" list --all | awk -v vm="$2" '$2 == vm { print $3 ($4 ? " " $4 : "") }'
 }
 
+# The same, after any pause that ends by itself: libvirt's while it starts the guest, and the daemon's while the guest
+# leaves an overlay. The daemon records that one from before its beginning until after its end.
+lasting_state() { # HOST VM
+    local found uuid record before deadline=$((SECONDS + PATIENCE))
+    found=$(state "$@") || return
+    if [[ $found == paused ]]; then
+        uuid=$(virsh_at "$1" domuuid "$2") || return
+        record=$(host_path "$1" "/var/lib/lifeboat/protected/$uuid.json")
+        while ((SECONDS < deadline)); do
+            before=$(version_of "$record")
+            found=$(virsh_at "$1" domstate --reason "$2") || return
+            [[ $found == paused* ]] || break
+            [[ $found == *'starting up'* || $before == *'"pause":'* || $before != "$(version_of "$record")" ]] || break
+            sleep 0.1
+        done
+    fi
+    echo "${found% (*}"
+}
+
+version_of() { { stat -c %y "$1" && cat "$1"; } 2>/dev/null || true; } # FILE
+
 # Prints the target and path of every disk and CD-ROM of the persistent definition, except network disks.
 disks_of() { # HOST VM
     virsh_at "$1" domblklist "$2" --inactive --details |
@@ -120,3 +141,6 @@ large_image() { # HOST FILE MIB
     on "$1" qemu-img convert -t none -f raw -O qcow2 "$WORK/data" "$2"
     rm "$WORK/data"
 }
+
+# Whether a live migration has reached the guest's memory.
+sends_memory() { virsh_at "$1" domjobinfo "$2" | grep 'Memory processed:.*MiB'; } # HOST VM

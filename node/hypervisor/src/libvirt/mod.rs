@@ -42,6 +42,7 @@ mod drill;
 mod durable;
 pub(crate) mod fuzz;
 mod guests;
+mod hold;
 mod host;
 mod inventory;
 mod migration;
@@ -296,6 +297,7 @@ impl Hypervisor for LibvirtHypervisor {
     }
 
     async fn definition(&self, vm: VmId) -> Result<String, HypervisorError> {
+        self.host.activity.recovered.leaves(vm);
         compat::definition::export(&self.host, vm).await
     }
 

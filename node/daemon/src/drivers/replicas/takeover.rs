@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Mutex, time::Duration};
 
 use lifeboat_hypervisor::{
-    HypervisorError,
+    Copy, HypervisorError,
     replicas::{Definition, Prospect},
 };
 use lifeboat_protocol::{
@@ -175,12 +175,26 @@ impl Service {
             self.await_clean_up(vm).await;
             defined = Some(match (chosen, promised) {
                 (Some((points, at_ms)), _) => points.recover_at(there, kept, at_ms).await,
+                (_, Some(_)) if self.driver().is_migrating(there) => Err(HypervisorError::Refused {
+                    what: "recover a VM".into(),
+                    reason: "the clean-up after its migration has not ended; run `lifeboat recover` again, and see the daemon's log if this persists".into(),
+                }),
                 (_, Some(at_ms)) if self.point(there, &kept).await < Some(at_ms.saturating_sub(SAME_POINT_MS)) => Err(HypervisorError::Refused {
                     what: "recover a VM".into(),
                     reason: "what its migration had sent is unusable, so its data is older than was shown; run `lifeboat recover` again".into(),
                 }),
                 _ => self.driver().recover(there, kept).await,
             });
+            // The protocol gives up after two more lists, and both may be older than the definition. A driver that has
+            // failed may have defined the VM all the same.
+            if matches!(defined, Some(Ok(_)))
+                || matches!(self.hypervisor.look(there).await, Ok(Copy::ShutOff))
+            {
+                let is_decided = move |node: &Node, _| {
+                    matches!(node.recovery_progress(vm), Progress::Owned | Progress::Refused(_))
+                };
+                self.decider.until(DECIDED_WITHIN, is_decided).await;
+            }
         }
         self.decider.end_recovery(vm).await;
         match (self.next_step(vm).await, defined) {

@@ -7,6 +7,7 @@ mod leases;
 pub(super) mod moves;
 pub(super) mod outgoing;
 pub(super) mod phase;
+mod recovered;
 pub(super) mod resumable;
 mod unresumed;
 
@@ -23,6 +24,7 @@ use self::{
     moves::Moves,
     outgoing::Outgoing,
     phase::{Facts, Phase, Step, Verdict, Work},
+    recovered::Recovered,
     resumable::Resumable,
     unresumed::Unresumed,
 };
@@ -45,6 +47,7 @@ pub(crate) struct Activity {
     pub(crate) moves: Moves,
     pub(crate) outgoing: Outgoing,
     pub(crate) incoming: Incoming,
+    pub(crate) recovered: Recovered,
     pub(crate) resumable: Resumable,
     pub(crate) unresumed: Unresumed,
     records: Arc<Records>,
@@ -64,6 +67,7 @@ impl Activity {
             moves: Moves::default(),
             outgoing: Outgoing::default(),
             incoming: Incoming::new(run_directory),
+            recovered: Recovered::default(),
             resumable: Resumable(run_directory.join("lifeboat-resumable")),
             unresumed: Unresumed::new(run_directory.join("lifeboat-unresumed")),
             records,

@@ -31,6 +31,7 @@ use crate::{
             domain::{DEFINITIONS, HANGS, HANGS_AFTER, id_of},
             events::Part,
         },
+        hold,
         host::{Host, autostart, describe::manifest, homes, listed::Version, volumes},
         replicas::Replication,
     },
@@ -157,7 +158,10 @@ async fn list(host: &Host) -> Result<Versions, HypervisorError> {
             directories.each_ref().map(|it| it.join(&file).metadata().ok()?.modified().ok());
         Some((id_of(domain)?, Version { run: domain.id(), stored }))
     };
-    let list = move |it: &Connect| Ok(it.list_all_domains(0)?.iter().filter_map(version).collect());
+    let list = move |connection: &Connect| {
+        hold::at("inventory");
+        Ok(connection.list_all_domains(0)?.iter().filter_map(version).collect())
+    };
     host.client.call_behind_lock(LIST, list).await
 }
 

@@ -36,6 +36,7 @@ use crate::{
             owner,
             state::Side,
         },
+        hold,
         host::Host,
         replicas::{Replication, pause},
     },
@@ -132,6 +133,7 @@ impl Migrations {
     }
 
     fn on_event(self: &Arc<Self>, event: DomainEvent) {
+        hold::at("inventory");
         if let DomainEvent::Lifecycle { vm, .. } | DomainEvent::Edited(vm) = event
             && !is_test_copy(vm)
         {

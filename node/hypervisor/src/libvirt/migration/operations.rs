@@ -25,8 +25,8 @@ use crate::{
             raw, sockets, switchover,
         },
         disks::teardown,
-        durable,
-        host::{autostart, homes},
+        durable, hold,
+        host::{Host, autostart, homes},
         records::arrival::Absence,
         replicas::interim,
     },
@@ -56,7 +56,8 @@ impl Migrations {
         let sockets = sockets::bound_by_qemu(channels).map(Path::to_path_buf).collect();
         let channels = channels.to_vec();
         let owner = self.host.owner.get().await?;
-        let prepare = move |migrations: &Arc<Migrations>, _: &Connect| {
+        let prepare = move |migrations: &Arc<Migrations>, connection: &Connect| {
+            unless_recovered(&migrations.host, connection, vm, || Ok(()))?;
             let listen = |socket: std::path::PathBuf| {
                 let (host, channels) = (Arc::downgrade(&migrations.host), channels.clone());
                 migrations.host.activity.resumable.set(vm, None)?;
@@ -85,6 +86,7 @@ impl Migrations {
         is_parallel: bool,
     ) -> Result<(), HypervisorError> {
         self.arrivals.forget(order.vm);
+        self.host.activity.recovered.leaves(order.vm);
         source::begin(Arc::clone(self), order, is_parallel).await
     }
 
@@ -185,8 +187,9 @@ impl Migrations {
 
     pub(crate) async fn discard(self: &Arc<Self>, vm: VmId) -> Result<(), HypervisorError> {
         let discard = move |migrations: &Arc<Migrations>, connection: &Connect| {
+            hold::at("discard");
             migrations.host.activity.incoming.stop(vm);
-            calls::about(connection, vm, |domain| {
+            let remove = |domain: &Domain| {
                 if domain.is_active()? {
                     teardown::destroy(domain, &migrations.host.config.run_directory)?;
                 }
@@ -196,6 +199,9 @@ impl Migrations {
                 } else {
                     Ok(())
                 }
+            };
+            unless_recovered(&migrations.host, connection, vm, || {
+                calls::about(connection, vm, remove)
             })
         };
         self.host.client.on_storage_once(self, vm, DISCARD, discard).await?;
@@ -232,11 +238,27 @@ impl Migrations {
             }
             Ok(())
         };
-        self.host.client.call_about(vm, "undefine a VM", SLOW, forget).await.map(drop)
+        let host = Arc::clone(&self.host);
+        let forget = move |connection: &Connect| {
+            unless_recovered(&host, connection, vm, || calls::about(connection, vm, forget))
+        };
+        self.host.client.call("undefine a VM", SLOW, forget).await.map(drop)
     }
 
     pub(crate) async fn restore(self: &Arc<Self>, vm: VmId) -> Result<(), HypervisorError> {
         self.host.client.call_about(vm, "destroy a leftover instance", SLOW, end_half).await?;
         autostart::give_back_shut_off(&self.host, vm).await
     }
+}
+
+/// Runs a step of a migration, unless the domain that is here comes from a recovery.
+fn unless_recovered<T>(
+    host: &Host,
+    connection: &Connect,
+    vm: VmId,
+    step: impl FnOnce() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let migrated = (sys::VIR_DOMAIN_SHUTOFF, sys::VIR_DOMAIN_SHUTOFF_MIGRATED);
+    let state = || calls::about(connection, vm, |domain| Ok(raw::state(domain)?));
+    host.activity.recovered.unless_here(vm, || Ok(state()?.is_some_and(|it| it != migrated)), step)
 }

@@ -22,6 +22,7 @@ use crate::{
         activity::interrupt::Interrupt,
         api::{domain, failure::Failure, jobs::Checkpoint, raw},
         disks::{bitmaps, memory_bitmaps::Nodes, overlay},
+        hold,
         host::Host,
         needs::{Item, Manifest, policy, ties::Ties},
         records::protection::{self, Baseline, Changes, Mark},
@@ -208,6 +209,7 @@ impl<'a> Capture<'a> {
             .map(|(replication, _)| pause::end(replication, manifest.vm, Some(domain)))
             .transpose()?;
         if self.quiesced {
+            hold::at("thaw");
             agent::thaw(host, Some(domain), manifest.vm)?;
         }
         if run != protection::run_of(&host.config.run_directory, &manifest.name).as_deref() {

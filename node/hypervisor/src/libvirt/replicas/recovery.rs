@@ -29,7 +29,7 @@ use crate::{
         },
         disks::retired,
         disks::{overlay, staging},
-        drill, durable,
+        drill, durable, hold,
         host::{Host, describe, homes},
         needs::{Item, Role, policy, pools::Pool, rewrite, volumes::Measures},
         records::{
@@ -152,6 +152,12 @@ fn settled_first(kind: &str) -> Finding {
     Finding::warning("migration-unfinished", problem, "the recovery settles that migration first")
 }
 
+fn is_here_already() -> Finding {
+    let fix =
+        "try again shortly; if the VM's definition there is outdated, remove it (virsh undefine)";
+    Finding::blocker(CODE, "the host has the VM, or part of its migration", fix)
+}
+
 pub(super) fn shares_storage(
     host: &Host,
     connection: &Connect,
@@ -219,8 +225,7 @@ fn plan(
     if migration.is_some() {
         findings.push(settled_first("a partial"));
     } else if host.activity.is_migrating(vm) || has_domain && !replaces {
-        let fix = "try again shortly; if the VM's definition there is outdated, remove it (virsh undefine)";
-        findings.push(Finding::blocker(CODE, "the host has the VM, or part of its migration", fix));
+        findings.push(is_here_already());
     }
     let arrival = migration.and_then(|_| host.records.arrivals.get(vm));
     if let Some(damage) =
@@ -292,6 +297,8 @@ pub(super) fn recover(
     qemu: Option<(u32, u32)>,
 ) -> Result<Prospect, Failure> {
     let _turn = host.activity.begin(vm, Work::Recovery)?;
+    // The clean-up of a migration takes no turn, and changes the replica until its record is gone.
+    Failure::unless_clear(host.activity.is_migrating(vm).then(is_here_already))?;
     if let Err(failure) = drill::end_all(host) {
         tracing::warn!(%failure, "cannot remove the test copies");
     }
@@ -420,7 +427,11 @@ fn define(
     if decision.comes_home {
         homes::prepare_ports(host, described.manifest.vm)?;
     }
-    let domain = durable::define(connection, &text)?;
+    hold::at("define");
+    let domain = host
+        .activity
+        .recovered
+        .define(described.manifest.vm, || durable::define(connection, &text))?;
     if decision.comes_home {
         unmerged::note_named(host, described.manifest.vm, &domain)?;
     }

@@ -1,0 +1,9 @@
+#!/bin/bash
+# The source loses power during a live migration, and so does the destination at each step of the recovery.
+. "$(dirname "$0")/../lib/case.sh"
+# shellcheck source-path=SCRIPTDIR source=../lib/discards.sh
+. "$lib/discards.sh"
+lab_up A=a1 B=b1
+needs_real_power_cuts
+lose_in_migration
+interrupt_each_step blackout boot_host
