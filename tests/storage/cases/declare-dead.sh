@@ -4,14 +4,9 @@
 . "$(dirname "$0")/../lib/case.sh"
 NFS=yes lab_up A=a1 B=b1
 lab vm boot a1 db --memory 96 --fill 1 --pass 1000 --disk 2 --verify shared --max-downtime-ms 2000
-exec {events}< <(timeout "$PATIENCE" stdbuf -oL virsh -c "$(libvirt_uri b1)" event --loop --event lifecycle 2>&1 || true)
 start_lifeboat
 plan
-lab wan set --rtt 600ms
-start_evacuation
-grep -q Defined <&"$events"
-lab wan cut
-lab power-cut a1
+lose_at_handover a1 db
 
 declare_dead() { lifeboat_at b1 cancel --declare-dead a1 --whole-site --yes; }
 is_refused_as_stale() { [[ $(declare_dead 2>&1 || true) == *copy-may-be-stale* ]]; }

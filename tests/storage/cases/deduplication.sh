@@ -10,15 +10,21 @@ clone a2 running.qcow2
 clone a2 off.qcow2
 boot a1 first --disk "$IMAGES/first.raw,format=raw"
 boot a1 private --disk "$IMAGES/private.qcow2"
-boot a2 running --disk "$IMAGES/running.qcow2"
-define a2 off --disk "$IMAGES/off.qcow2"
+# These two wait for their bridge at b1, so that the first VM is the one that sends the data.
+bridge a2 br0
+boot a2 running --disk "$IMAGES/running.qcow2" --network bridge=br0
+define a2 off --disk "$IMAGES/off.qcow2" --network bridge=br0
 configure 100
 start_lifeboat
-lifeboat policy first --priority 100
 lifeboat policy private --deduplicate no
 remember a1
 remember a2
-evacuate_all
+plan
+evacuate 1
+expect_json report '[.arrived[].name] | sort == ["first", "private"]'
+bridge b1 br0
+eventually says a1 report '.evacuation.state == "done"'
+lifeboat report --follow
 for expected in 'running > 30' 'off > 30' 'private == 0'; do
     uuid=$(virsh_at b1 domuuid "${expected%% *}")
     expect_json report ".savings.vms[\"$uuid\"].deduplicated_bytes / 1048576 ${expected#* }"

@@ -4,18 +4,12 @@
 . "$(dirname "$0")/../lib/case.sh"
 NFS=yes lab_up A=a1 B=b1
 lab vm boot a1 db --memory 96 --fill 1 --pass 1000 --disk 2 --verify shared --max-downtime-ms 2000
-exec {events}< <(timeout "$PATIENCE" stdbuf -oL virsh -c "$(libvirt_uri b1)" event --loop --event lifecycle 2>&1 || true)
 start_lifeboat
 plan
-lab wan set --rate 10mbit
-start_evacuation
-grep -q Started <&"$events"
-# The window is half a round trip wide. An earlier delay would slow all the preparation.
-lab wan set --rate 400mbit --rtt 900ms
-grep -q Defined <&"$events"
+evacuate_until_handover a1 db
 lab wan cut --to A
+finish_handover db
 eventually expect_output 'paused (api error)' virsh_at a1 domstate --reason db
-lab wan set --rtt 10ms
 lab wan heal
 eventually expect_only_at b1 db running
 expect_guest_well db 1

@@ -12,7 +12,6 @@ boot_host a1
 await_cluster
 protect_once a1 B db
 freeze_at_handover a1 db
-lab wan set --rtt 10ms
 eventually is_fenced a1 db handed_over
 virsh_at b1 resume db
 write_live b1 db 7

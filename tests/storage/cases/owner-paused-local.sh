@@ -14,8 +14,7 @@ lifeboat_at b1 recover --from A --dry-run --json >"$WORK/recover.json"
 expect_json recover '.vms[0].data_age_s > 0'
 recover_at b1 --from A
 expect_json recover '.vms[0].data_age_s > 0'
-# The merge of the overlay pauses the guest briefly.
-eventually expect_runs_with b1 db 7
+expect_runs_with b1 db 7
 
 boot_host a1
 eventually expect_only_at b1 db running

@@ -11,7 +11,6 @@ join_cluster
 eventually has_standby b1 db b1
 write_live a1 db 7
 lose_at_handover a1 db
-attempts=$(starts b1 db)
 
 recover_at b1 --from A
 expect_runs_with b1 db 7
@@ -21,4 +20,4 @@ boot_host a1
 eventually expect_only_at b1 db running
 expect_runs_with b1 db 7
 expect_starts a1 db 1
-expect_starts b1 db $((attempts + 1))
+expect_starts b1 db 2

@@ -9,9 +9,7 @@ join_cluster
 protect_once a1 B db
 freeze_at_handover a1 db
 eventually is_fenced a1 db b1
-attempts=$(starts b1 db)
 lose a1 b1
-lab wan set --rtt 10ms
 lifeboat cancel
 expect_start_refused a1 db
 # b1 may have run the VM, but asks a1 before it starts it again.
@@ -22,7 +20,7 @@ write_live a1 db 5
 
 boot_host b1
 eventually expect_state b1 db ''
-expect_starts b1 db "$attempts"
+expect_starts b1 db 1
 expect_runs_with a1 db 5
 eventually owned_by b1 db a1
 eventually lifeboat protect db --wait

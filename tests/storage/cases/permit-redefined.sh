@@ -48,13 +48,11 @@ image a1 "$IMAGES/db.qcow2"
 lose b1 a1
 blackout b1
 lab power-on b1
-virsh_at b1 autostart db
-is_state() { [[ $(state "$1" "$2") == "$3" ]]; }
-is_state b1 db running || virsh_at b1 start db
+eventually expect_state b1 db running
 start_daemon b1
 
-eventually misses b1 a1
-eventually recover_at b1 web --from A
+eventually can_recover b1 a1
+recover_at b1 web --from A
 write_live b1 web 7
 boot_host a1
 eventually expect_only_at b1 web running

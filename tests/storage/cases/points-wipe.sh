@@ -31,9 +31,9 @@ expect_write_kept a1 db 5
 has_no_alarm b1
 
 echo "== the later points stay, so the choice can be corrected"
-eventually lifeboat_at b1 recover db --at "$wiped" --replace --yes
+lifeboat_at b1 recover db --at "$wiped" --replace --yes
 expect_runs_with b1 db 5
-eventually expect_protected b1 db a1 6
+expect_protected b1 db a1 6
 lifeboat_at b1 restore --yes
 expect_runs_with a1 db 6
 

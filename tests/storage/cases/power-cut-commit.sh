@@ -9,19 +9,14 @@ join_cluster
 precious_vm a1 db
 virsh_at a1 destroy db
 eventually is_current a1
-# A long link leaves time to cut before the commit arrives.
-lab wan set --rtt 600ms
 settle
+# The source syncs this directory before it sends a VM, and again between undefining it and its commit.
+arm a1 2 /var/lib/libvirt/qemu/save
 start_evacuation
-deadline=$((SECONDS + PATIENCE))
-while [[ -e $(host_path a1 /etc/libvirt/qemu/db.xml) ]]; do
-    ((SECONDS < deadline)) || fail "the source has not undefined db"
-    sleep 0.01
-done
-arm b1 1
+eventually tripped a1
+expect_state a1 db ''
 blackout b1
-disarm b1
-lab wan set --rtt 10ms
+disarm a1
 boot_hosts b1
 eventually expect_only_at b1 db 'shut off'
 expect_bootable b1 db 7

@@ -17,8 +17,8 @@ mark a1 db 3
 blackout a1 b1
 
 boot_host b1
-eventually misses b1 a1
-eventually recover_at b1 --from A
+eventually can_recover b1 a1
+recover_at b1 --from A
 has_mark b1 "$(disk_of b1 db)" 2
 mark b1 db 4
 blackout b1

@@ -48,5 +48,5 @@ turn_around
 eventually protect db
 replicate
 lose b1 a1
-eventually recover_at b1 --from A
+recover_at b1 --from A
 expect_runs_with b1 db $byte

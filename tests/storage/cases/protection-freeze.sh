@@ -18,8 +18,11 @@ protect db
 expect_json protect '.replicas[0].quiesced == false'
 lifeboat policy db --reset quiesce
 
-virsh_at a1 qemu-agent-command db '{"execute":"guest-exec","arguments":{"path":"/bin/sed","arg":["-i","s/sleep 2/sleep 60/","/hook"]}}'
-sleep 3
+pid=$(virsh_at a1 qemu-agent-command db '{"execute":"guest-exec","arguments":{"path":"/bin/sed","arg":["-i","s/sleep 2/sleep 60/","/hook"]}}' | jq -e .return.pid)
+has_exited() {
+    virsh_at a1 qemu-agent-command db "{\"execute\":\"guest-exec-status\",\"arguments\":{\"pid\":$pid}}" | jq -e .return.exited
+}
+eventually has_exited
 protect db
 expect_json protect '.replicas[0].quiesced == false'
 evacuate 0

@@ -61,7 +61,8 @@ eventually on b1 test -e "$IMAGES/.base.qcow2.lifeboat-replaced"
 lab kill b1 lifeboat KILL
 lab power-cut a1
 start_daemon b1
-eventually recover_at b1 --from A sibling
+eventually can_recover b1 a1
+recover_at b1 --from A sibling
 expect_equal "disk of sibling" "$(contents b1 "$IMAGES/sibling.qcow2")" "$sibling"
 recover_at b1 --from A web
 expect_equal "disk of web" "$(contents b1 "$IMAGES/web.qcow2")" "$before"

@@ -20,6 +20,6 @@ for round in {1..100}; do
     expect_round '.sent_bytes == 4096'
 done
 expect_state b1 monitored running
-lab power-cut a1
-eventually recover_at b1 --from A modern
+lose b1 a1
+recover_at b1 --from A modern
 expect_state b1 modern running

@@ -38,11 +38,13 @@ eventually is_current a1
 expect_quiesced_point a1 b1
 
 echo "== the daemon dies during a freeze"
+hold a1 thaw
 lifeboat protect db
-eventually hook_ran a1 freeze
+await_held a1 thaw
 lab kill a1 lifeboat KILL
+release a1 thaw
 is_frozen() { [[ $(virsh_at a1 qemu-agent-command db '{"execute": "guest-fsfreeze-status"}') == *frozen* ]]; }
-eventually is_frozen
+is_frozen
 start_daemon a1
 expect_thawed a1
 eventually is_ready a1
@@ -65,6 +67,6 @@ expect_quiesced_point b1 a1
 lab power-cut b1
 eventually is_lost a1 b1
 forget_consoles db
-eventually lifeboat_at a1 recover --from B --source-is-off
+lifeboat_at a1 recover --from B --source-is-off
 eventually writes_past a1 5
 has_chains a1 db "$original"

@@ -13,7 +13,6 @@ protect db --to B --every 5s
 limits() { virsh_at "$1" 'blkdeviotune db vda; blkdeviotune db vdb'; } # HOST
 defined_limits=$(limits a1)
 set_rate() { lifeboat config set "link.A.B.ceiling=$1Mbit/s" "link.B.A.ceiling=$1Mbit/s"; } # MBIT_PER_SECOND
-sends_memory() { virsh_at "$1" domjobinfo db | grep 'Memory processed:.*MiB'; }            # HOST
 qmp() { virsh_at a1 qemu-monitor-command db "$1"; }
 
 keep_writing() { # HOST
@@ -24,7 +23,7 @@ keep_writing() { # HOST
 begin() { # HOST
     set_rate 16
     start_evacuation
-    eventually sends_memory "$1"
+    eventually sends_memory "$1" db
     touch "$WORK/busy"
     keep_writing "$1" &
 }
@@ -44,7 +43,7 @@ for _ in 1 2 3; do
     PATIENCE=3 eventually guest_says db ".disk_writes > $writes + 10"
 done
 lab wan heal
-eventually sends_memory a1
+eventually sends_memory a1 db
 await_point
 rest
 mirror=$(qmp '{"execute":"query-jobs"}' | jq -e '.return[0].id')
@@ -76,6 +75,7 @@ start_daemon b1
 await_point
 rest
 set_rate 400
+lifeboat report --follow
 eventually lists b1 db b1
 expect_guest_well db 1
 eventually has_no_overlay b1 db
@@ -99,7 +99,7 @@ guest_io b1 db 0 'write -q -P 1 1G 700M' 'write -q -z 1100M 100M'
 PATIENCE=400 await_point
 mark b1 db 7
 await_point
-sends_memory b1
+sends_memory b1 db
 lose a1 b1
 rest
 # The lab would count the lost writes as corruption.

@@ -13,8 +13,7 @@ start_lifeboat
 eventually is_current a1
 protect db --to B --every 5s
 start_evacuation
-sends_memory() { virsh_at a1 domjobinfo db | grep 'Memory processed:.*MiB'; }
-eventually sends_memory
+eventually sends_memory a1 db
 
 guest_io a1 db 0 'write -q -P 1 64M 130M'
 mark a1 db 7
@@ -22,7 +21,7 @@ marked=$SECONDS
 # A point is dated by its arrival, a moment after its capture.
 has_later_point() { replica_says db ".[0].age_s + 6 < $((SECONDS - marked))"; }
 eventually has_later_point
-sends_memory
+sends_memory a1 db
 lose b1 a1
 recover_at b1 --from A
 disk=$(disk_of b1 db)

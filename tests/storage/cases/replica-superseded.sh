@@ -15,7 +15,7 @@ mark a1 db 3
 protect db --to C
 eventually expect_marks b1 db '1 2'
 
-eventually lifeboat recover db --replace --at "$first" --yes
+lifeboat recover db --replace --at "$first" --yes
 eventually has_no_overlay b1 db
 has_mark b1 "$(disk_of b1 db)" 1
 eventually replica_says db 'map([.host, .replica_host]) == [["b1", "a1"]]'

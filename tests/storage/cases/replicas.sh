@@ -60,7 +60,8 @@ eventually is_lost b1 a1
 lifeboat_at b1 recover --from A --dry-run
 expect_refusal 'add --source-is-off' lifeboat_at b1 recover --from A
 for host in b1 b2; do expect_nothing vms_at $host; done
-eventually lifeboat_at b1 recover --from A --source-is-off
+eventually misses b2 a1
+lifeboat_at b1 recover --from A --source-is-off
 expect_recovery_point db "$oldest"
 expect_same_disks b2 db 1M
 expect_exit 1 lifeboat_at b1 recover --from A db --source-is-off

@@ -61,20 +61,18 @@ expect_blocked() { # VM FINDING_CODE
 }
 
 # Prints "HOST STATE" for every host with power that has a VM of this name, or that may have one.
-copies() { # VM
-    local host
+copies() { # VM [HOST_WHOSE_LASTING_STATE_COUNTS]
+    local host reader
     for host in "${HOSTS[@]}"; do
-        if has_power "$host"; then state "$host" "$1" | sed "s/^/$host /" || echo "$host unknown"; fi
+        reader=state
+        [[ $host != "${2:-}" ]] || reader=lasting_state
+        if has_power "$host"; then $reader "$host" "$1" | sed "/^$/d; s/^/$host /" || echo "$host unknown"; fi
     done
 }
 
-# libvirt lists a VM as paused while it starts, and starts VMs after a boot in the background.
-is_past_start() { [[ $(virsh_at "$1" domstate "$2" --reason 2>&1) != *'starting up'* ]]; } # HOST VM
-
 expect_only_at() { # HOST VM STATE
     [[ $(copies "$2") != "$1 $3" ]] || return 0
-    is_past_start "$1" "$2" || eventually is_past_start "$1" "$2"
-    expect_equal "copies of $2" "$(copies "$2")" "$1 $3"
+    expect_equal "copies of $2" "$(copies "$2" "$1")" "$1 $3"
 }
 
 checksum() { on "$1" sha256sum "$2" | cut -d' ' -f1; }

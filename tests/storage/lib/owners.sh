@@ -47,6 +47,7 @@ says() { # HOST COMMAND FILTER
 }
 
 misses() { says "$1" status "any(.hosts[]; .name == \"$2\" and .state != \"alive\" and .state != \"suspected\")"; } # AT HOST
+can_recover() { misses "$@" && expect_json status "any(.hosts[]; .name == \"$1\" and .hypervisor_up)"; } # AT LOST_HOST
 lists() { says "$1" vms "any(.[]; .name == \"$2\" and .host == \"$3\")"; } # AT VM HOST
 owned_by() { says "$1" owners "[.vms[] | select(.name == \"$2\") | .owners[].host] == [\"$3\"]"; } # AT VM HOST
 is_fenced() { says "$1" owners "any(.fenced[]; .name == \"$2\" and (.fence | tostring | test(\"$3\")))"; } # HOST VM PATTERN
@@ -78,14 +79,10 @@ recover_at() { # HOST [arguments]
 has_write() { on "$1" qemu-io -r -U -c "read -q -P $3 4M 1M" "$2"; } # HOST FILE BYTE
 active_disk() { virsh_at "$1" domblklist "$2" | awk '$1 == "vda" { print $2 }'; } # HOST VM
 
-# A running guest is paused for a moment when it leaves an overlay, as it may do soon after a recovery.
 expect_state() { # HOST VM STATE
-    local found tries
-    for tries in 1 2 3 4 5; do
-        found=$(state "$1" "$2") || fail "state of $2 at $1: the command that gives the value has failed"
-        [[ $3 == running && $found == paused ]] || break
-        sleep 0.$((2 * tries - 1))
-    done
+    local found reader=state
+    [[ $3 != running ]] || reader=lasting_state
+    found=$($reader "$1" "$2") || fail "state of $2 at $1: the command that gives the value has failed"
     expect_equal "state of $2 at $1" "$found" "$3"
 }
 
@@ -125,37 +122,4 @@ expect_starts() { # HOST VM COUNT
 expect_start_refused() { # HOST VM
     if virsh_at "$1" start "$2" 2>"$WORK/refusal"; then fail "$2 started at $1"; fi
     expect_output 'Hook script' cat "$WORK/refusal"
-}
-
-# Evacuates a host with one VM, and returns when b1 has the complete copy but no commit.
-# The sudden delay can end the first attempt, so b1 may have started more than one QEMU by then.
-evacuate_until_handover() { # HOST
-    local events
-    exec {events}< <(timeout "$PATIENCE" stdbuf -oL virsh -c "$(libvirt_uri b1)" event --loop --event lifecycle 2>&1 || true)
-    lab wan set --rate 1mbit
-    lifeboat_at "$1" evacuate --from "$1" --to B --yes --detach
-    grep -q Started <&"$events"
-    # The window is one round trip wide. An earlier delay would slow all the preparation.
-    lab wan set --rate 400mbit --rtt 900ms
-    grep -q Defined <&"$events"
-}
-
-# The same, and stops b1's daemon before the commit reaches it. `lab kill` can take longer than the window lasts.
-freeze_at_handover() { # HOST VM
-    local daemon
-    daemon=$(pgrep --ns "$(<"$(host_path b1 /pid)")" --nslist pid --full '^[^ ]*/lifeboat( .*)? node( |$)')
-    evacuate_until_handover "$1"
-    kill -STOP "$daemon"
-    eventually expect_state b1 "$2" paused
-    # The daemon syncs the definition before it resumes a guest, and may have been stopped before that.
-    on b1 sync /etc/libvirt/qemu
-}
-
-lose_at_handover() { # HOST VM
-    evacuate_until_handover "$1"
-    # Faster than `lab power-cut`, which then waits for the host's end.
-    kill -KILL "$(<"$(host_path "$1" /pid)")"
-    lab wan set --rtt 10ms
-    lose b1 "$1"
-    expect_state b1 "$2" paused
 }

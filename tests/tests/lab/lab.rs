@@ -98,6 +98,11 @@ impl Lab {
         self.directory.join("hosts").join(host).join(path.trim_start_matches('/'))
     }
 
+    /// The file that arms the tripwire of a host's libvirtd.
+    pub(crate) fn libvirtd_wire(&self, host: &str) -> PathBuf {
+        self.directory.join(format!("shared-images/{host}-libvirtd.wire"))
+    }
+
     pub(crate) fn address(&self, host: &str) -> anyhow::Result<String> {
         Ok(fs::read_to_string(self.path(host, "ip"))?.trim().to_owned())
     }

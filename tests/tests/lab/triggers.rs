@@ -2,7 +2,9 @@
 //! link that needs no new namespaces entered.
 
 use std::{
+    fs,
     io::{BufRead, BufReader, Read, Write},
+    path::PathBuf,
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
     sync::mpsc::{self, Receiver},
     thread,
@@ -11,7 +13,7 @@ use std::{
 
 use anyhow::{Context, ensure};
 
-use crate::{cluster::Cluster, lab::Lab};
+use crate::{PATIENCE, cluster::Cluster, lab::Lab, wait::until};
 
 /// What libvirt said of a guest on a host.
 #[derive(Debug, Clone)]
@@ -31,9 +33,6 @@ pub(crate) const RAN_ON: &str = "Resumed";
 pub(crate) const LOCKED_OUT: &str = "Suspended API error";
 /// The copy is complete, at the destination.
 pub(crate) const COMPLETE: &str = "Suspended Paused";
-/// The destination's libvirt makes the arrival its own: the first thing that it does in the last
-/// phase of a migration.
-pub(crate) const FINISHING: &str = "Defined";
 /// The destination's QEMU was started.
 pub(crate) const STARTED: &str = "Started Migrated";
 
@@ -113,6 +112,40 @@ fn parse(host: &str, line: &str) -> Option<Event> {
         guest: guest.to_owned(),
         what: what.to_owned(),
     })
+}
+
+/// Holds the libvirtd of some hosts at the next definition that each stores, until this is dropped. On a host without
+/// guests, that is the handover of the first to arrive: all of it has come, and its source does not know that yet.
+pub(crate) struct Tripwires(Vec<(String, PathBuf)>);
+
+impl Tripwires {
+    pub(crate) fn arm(lab: &Lab, hosts: Vec<String>) -> anyhow::Result<Self> {
+        let with_wire = |host: String| (host.clone(), lab.libvirtd_wire(&host));
+        let this = Self(hosts.into_iter().map(with_wire).collect());
+        this.0.iter().try_for_each(|(_, wire)| fs::write(wire, "1 /etc/libvirt/qemu/\n"))?;
+        Ok(this)
+    }
+
+    /// Waits for a host that is held. Returns it, and the guest.
+    pub(crate) fn tripped(&self) -> anyhow::Result<(String, String)> {
+        let held = |(host, wire): &(String, PathBuf)| {
+            let path = fs::read_to_string(wire.with_extension("wire.hit")).ok()?;
+            let guest = path.strip_prefix("/etc/libvirt/qemu/")?.strip_suffix(".xml.new\n")?;
+            Some((host.clone(), guest.to_owned()))
+        };
+        until("a guest reaches its handover", PATIENCE, || Ok(self.0.iter().find_map(held)))
+    }
+}
+
+impl Drop for Tripwires {
+    fn drop(&mut self) {
+        for (_, wire) in &self.0 {
+            for extension in ["wire", "wire.count", "wire.log", "wire.hit"] {
+                // A host that was not held has only the first.
+                let _ = fs::remove_file(wire.with_extension(extension));
+            }
+        }
+    }
 }
 
 /// A shell that waits inside the WAN, so that a cut takes one process start.

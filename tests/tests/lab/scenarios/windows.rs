@@ -14,7 +14,8 @@ use anyhow::{Context, ensure};
 use crate::{
     PATIENCE,
     cluster::Cluster,
-    triggers::{COMPLETE, Event, Events, FINISHING, Hangman, LOCKED_OUT, PAUSED, RAN_ON, Scissors},
+    triggers::{COMPLETE, Event, Events, Hangman, LOCKED_OUT, PAUSED, RAN_ON, Scissors, Tripwires},
+    wait::until,
 };
 
 const WITHIN: Duration = Duration::from_secs(240);
@@ -23,8 +24,6 @@ const OUTAGE: Duration = Duration::from_secs(3);
 /// The carriers give up after 1.5 s; the rest is libvirt's and this busy machine's.
 const THAW_WITHIN: Duration = Duration::from_secs(4);
 const RESTART: Duration = Duration::from_secs(1);
-/// Further libvirtds killed if none was hit in its window.
-const MORE_TRIES: usize = 2;
 /// The state of a source after [`LOCKED_OUT`].
 const RESUME_FAILED: &str = "paused (api error)";
 
@@ -69,27 +68,30 @@ pub(super) fn cut_while_paused(cluster: &mut Cluster) -> anyhow::Result<()> {
 /// The link is cut when the copy is complete and before its source knows: libvirt by itself then
 /// leaves the guest running on both hosts, or paused on both if its image is shared and locked.
 pub(super) fn cut_at_the_handover(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let offsets_ms = [0, 20, 0, 0, 0];
+    let tripwires = Tripwires::arm(&cluster.lab, cluster.lab.hosts_of(&cluster.away()))?;
     super::evacuate(cluster, WITHIN, false, |cluster, _| {
         let events = Events::of(cluster, &cluster.lab.hosts_of(&cluster.away()))?;
         let mut scissors = Scissors::new(&cluster.lab)?;
-        let mut open = 0;
-        for (tried, offset_ms) in offsets_ms.into_iter().enumerate() {
-            // The window is one way of the source's word: on a busy machine it is missed at times.
-            if tried >= 3 && open > 0 {
-                break;
-            }
+        let (_, guest) = tripwires.tripped()?;
+        scissors.cut()?;
+        drop(tripwires);
+        let seen = until("both hosts have the guest", PATIENCE, || {
+            let seen = copies(cluster, &guest);
+            ensure!(is_kept_by_source(&seen) && seen.contains("paused (user)"), "{seen}");
+            Ok(Some(seen))
+        })?;
+        println!("   {guest} cut at its handover: {seen}");
+        scissors.heal()?;
+        // These may come before or after the source's word.
+        for offset_ms in [0, 20] {
             let complete = next(&events, COMPLETE)?;
             thread::sleep(Duration::from_millis(offset_ms));
             scissors.cut()?;
             thread::sleep(OUTAGE);
             let seen = copies(cluster, &complete.guest);
             println!("   {} cut {offset_ms} ms after it was complete: {seen}", complete.guest);
-            let ran_on = seen.contains("running (") && seen.contains("paused (");
-            open += u32::from(ran_on || seen.contains(RESUME_FAILED));
             scissors.heal()?;
         }
-        ensure!(open > 0, "no cut hit the window in which both hosts have the guest");
         Ok(())
     })
     .map(drop)
@@ -102,40 +104,47 @@ pub(super) fn libvirtd_killed_at_the_handover(cluster: &mut Cluster) -> anyhow::
     let moments = [
         (End::Destination, PAUSED, 0),
         (End::Source, PAUSED, 60),
-        // The destination's libvirt begins, and ends, the last phase of the migration.
-        (End::Destination, FINISHING, 0),
         (End::Source, COMPLETE, 0),
         (End::Destination, COMPLETE, 0),
         (End::Source, COMPLETE, 15),
     ];
+    let tripwires = Tripwires::arm(&cluster.lab, cluster.lab.hosts_of(&cluster.away()))?;
     super::evacuate(cluster, WITHIN, false, |cluster, _| {
-        let all: Vec<String> = cluster.lab.hosts().map(str::to_owned).collect();
-        let mut ran_on = false;
-        for (end, trigger, offset_ms) in moments {
-            ran_on |= kill_libvirtd(cluster, &all, end, trigger, offset_ms)?;
-        }
-        // The window is some milliseconds wide: on a busy machine it is missed at times.
-        for _ in 0..MORE_TRIES {
-            ran_on = ran_on || kill_libvirtd(cluster, &all, End::Destination, FINISHING, 0)?;
-        }
-        ensure!(
-            ran_on,
-            "no kill at a destination hit the window in which both hosts have the guest"
+        let (host, guest) = tripwires.tripped()?;
+        cluster.lab.run(&["libvirtd", &host, "kill"])?;
+        drop(tripwires);
+        until("the source keeps the guest", PATIENCE, || {
+            let seen = copies(cluster, &guest);
+            ensure!(is_kept_by_source(&seen), "{seen}");
+            Ok(Some(()))
+        })?;
+        cluster.lab.run(&["libvirtd", &host, "start"])?;
+        println!(
+            "   {guest}: libvirtd of {host} killed at its handover: {}",
+            copies(cluster, &guest)
         );
+        let all: Vec<String> = cluster.lab.hosts().map(str::to_owned).collect();
+        for (end, trigger, offset_ms) in moments {
+            kill_libvirtd(cluster, &all, end, trigger, offset_ms)?;
+        }
         Ok(())
     })
     .map(drop)
 }
 
-/// Kills the libvirtd at one end of the next move that comes to this point, and starts it again. Returns whether
-/// that was a destination's, in the window in which both hosts have the guest.
+/// Whether these [`copies`] show that the source's libvirt has given a migration up after its pause.
+fn is_kept_by_source(copies: &str) -> bool {
+    copies.contains("running (migration canceled)") || copies.contains(RESUME_FAILED)
+}
+
+/// Kills the libvirtd at one end of the next move that comes to this point, and starts it again.
 fn kill_libvirtd(
     cluster: &Cluster,
     all: &[String],
     end: End,
     trigger: &str,
     offset_ms: u64,
-) -> anyhow::Result<bool> {
+) -> anyhow::Result<()> {
     // Those of the last round ended with the libvirtd that was killed.
     let events = Events::of(cluster, all)?;
     let mut hangmen = BTreeMap::new();
@@ -155,8 +164,7 @@ fn kill_libvirtd(
         seen.guest,
         copies(cluster, &seen.guest)
     );
-    let source_kept_it = before.contains("migration canceled") || before.contains(RESUME_FAILED);
-    Ok(matches!(end, End::Destination) && source_kept_it)
+    Ok(())
 }
 
 /// One end of a guest's move.

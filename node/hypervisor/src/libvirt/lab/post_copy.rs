@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use super::{DEADLINE, Lab, SLOW, ended, expect, guest, relay::Relay};
+use super::{DEADLINE, Lab, SLOW, ended, expect, guest, output_of, relay::Relay};
 use crate::{Copy, Hypervisor, HypervisorEvent, MigrationOrder, RunState, VmId};
 
 /// Begins a move by post-copy, and waits until the guest runs at its destination.
@@ -20,7 +20,11 @@ async fn ahead(lab: &Lab, vm: VmId) -> Relay {
         sleep(Duration::from_millis(50)).await;
     }
     lab.source.start_post_copy(vm).await.expect("once more does no harm");
-    sleep(Duration::from_secs(1)).await;
+    let state = || output_of(&["-c", &lab.destination_uri, "domstate", &vm.to_string()]);
+    while lab.source.look(vm).await.unwrap() != Copy::Ahead || state().trim() != "running" {
+        assert!(asked.elapsed() < DEADLINE, "it does not run at its destination");
+        sleep(Duration::from_millis(50)).await;
+    }
     relay
 }
 
