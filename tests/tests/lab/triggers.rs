@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::{Context, ensure};
 
-use crate::{PATIENCE, cluster::Cluster, lab::Lab, wait::until};
+use crate::{cluster::Cluster, lab::Lab, wait::until};
 
 /// What libvirt said of a guest on a host.
 #[derive(Debug, Clone)]
@@ -35,6 +35,8 @@ pub(crate) const LOCKED_OUT: &str = "Suspended API error";
 pub(crate) const COMPLETE: &str = "Suspended Paused";
 /// The destination's QEMU was started.
 pub(crate) const STARTED: &str = "Started Migrated";
+
+const DEFINITIONS: &str = "/etc/libvirt/qemu/";
 
 /// The events of some hosts, from now on.
 pub(crate) struct Events {
@@ -122,18 +124,20 @@ impl Tripwires {
     pub(crate) fn arm(lab: &Lab, hosts: Vec<String>) -> anyhow::Result<Self> {
         let with_wire = |host: String| (host.clone(), lab.libvirtd_wire(&host));
         let this = Self(hosts.into_iter().map(with_wire).collect());
-        this.0.iter().try_for_each(|(_, wire)| fs::write(wire, "1 /etc/libvirt/qemu/\n"))?;
+        this.0.iter().try_for_each(|(_, wire)| fs::write(wire, format!("1 {DEFINITIONS}\n")))?;
         Ok(this)
     }
 
     /// Waits for a host that is held. Returns it, and the guest.
-    pub(crate) fn tripped(&self) -> anyhow::Result<(String, String)> {
+    pub(crate) fn tripped(&self, within: Duration) -> anyhow::Result<(String, String)> {
         let held = |(host, wire): &(String, PathBuf)| {
-            let path = fs::read_to_string(wire.with_extension("wire.hit")).ok()?;
-            let guest = path.strip_prefix("/etc/libvirt/qemu/")?.strip_suffix(".xml.new\n")?;
-            Some((host.clone(), guest.to_owned()))
+            let line = fs::read_to_string(wire.with_extension("wire.hit")).ok()?;
+            Some((host.clone(), line.strip_suffix('\n')?.to_owned()))
         };
-        until("a guest reaches its handover", PATIENCE, || Ok(self.0.iter().find_map(held)))
+        let (host, path) =
+            until("a guest reaches its handover", within, || Ok(self.0.iter().find_map(held)))?;
+        let guest = path.strip_prefix(DEFINITIONS).and_then(|it| it.strip_suffix(".xml.new"));
+        Ok((host, guest.with_context(|| format!("libvirtd is held at {path}"))?.to_owned()))
     }
 }
 

@@ -72,7 +72,7 @@ pub(super) fn cut_at_the_handover(cluster: &mut Cluster) -> anyhow::Result<()> {
     super::evacuate(cluster, WITHIN, false, |cluster, _| {
         let events = Events::of(cluster, &cluster.lab.hosts_of(&cluster.away()))?;
         let mut scissors = Scissors::new(&cluster.lab)?;
-        let (_, guest) = tripwires.tripped()?;
+        let (_, guest) = tripwires.tripped(WITHIN)?;
         scissors.cut()?;
         drop(tripwires);
         let seen = until("both hosts have the guest", PATIENCE, || {
@@ -110,7 +110,7 @@ pub(super) fn libvirtd_killed_at_the_handover(cluster: &mut Cluster) -> anyhow::
     ];
     let tripwires = Tripwires::arm(&cluster.lab, cluster.lab.hosts_of(&cluster.away()))?;
     super::evacuate(cluster, WITHIN, false, |cluster, _| {
-        let (host, guest) = tripwires.tripped()?;
+        let (host, guest) = tripwires.tripped(WITHIN)?;
         cluster.lab.run(&["libvirtd", &host, "kill"])?;
         drop(tripwires);
         until("the source keeps the guest", PATIENCE, || {
