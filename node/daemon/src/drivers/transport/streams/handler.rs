@@ -10,12 +10,12 @@ use std::{
 use futures::{
     AsyncWriteExt, StreamExt,
     channel::mpsc,
-    future::ready,
+    future::{Either, ready},
     stream::{self, BoxStream},
 };
 use libp2p::{
     Stream, StreamProtocol,
-    core::upgrade::ReadyUpgrade,
+    core::upgrade::{ReadyUpgrade, SelectUpgrade},
     swarm::{
         ConnectionHandler, ConnectionHandlerEvent, SubstreamProtocol, handler::ConnectionEvent,
     },
@@ -24,8 +24,12 @@ use libp2p::{
 use super::{Frame, HEADER_BYTES, Limits};
 
 const PROTOCOL: StreamProtocol = StreamProtocol::new("/lifeboat/stream/1");
+/// No host accepts it. libp2p takes the last offer for accepted without waiting, so that must not be [`PROTOCOL`]:
+/// the answer to a release without streams would be lost.
+const LAST_OFFER: StreamProtocol = StreamProtocol::new("/lifeboat/none");
 
 type Upgrade = ReadyUpgrade<StreamProtocol>;
+type Offers = SelectUpgrade<Upgrade, Upgrade>;
 type Task = BoxStream<'static, Report>;
 
 #[derive(Debug)]
@@ -86,7 +90,7 @@ impl ConnectionHandler for Handler {
     type FromBehaviour = Frame;
     type ToBehaviour = Report;
     type InboundProtocol = Upgrade;
-    type OutboundProtocol = Upgrade;
+    type OutboundProtocol = Offers;
     type InboundOpenInfo = ();
     type OutboundOpenInfo = ();
 
@@ -99,13 +103,15 @@ impl ConnectionHandler for Handler {
         self.queue.take_if(|queue| queue.try_send(frame).is_err());
     }
 
-    fn on_connection_event(&mut self, event: ConnectionEvent<'_, Upgrade, Upgrade>) {
+    fn on_connection_event(&mut self, event: ConnectionEvent<'_, Upgrade, Offers>) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(opened) => {
                 self.inbound = Some(self.read(opened.protocol));
             }
             ConnectionEvent::FullyNegotiatedOutbound(opened) => {
-                self.outbound = Some(self.write(opened.protocol));
+                if let Either::Left(stream) = opened.protocol {
+                    self.outbound = Some(self.write(stream));
+                }
             }
             _ => {}
         }
@@ -114,9 +120,10 @@ impl ConnectionHandler for Handler {
     fn poll(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<ConnectionHandlerEvent<Upgrade, (), Report>> {
+    ) -> Poll<ConnectionHandlerEvent<Offers, (), Report>> {
         if mem::take(&mut self.is_new) {
-            let protocol = self.listen_protocol();
+            let [first, last] = [PROTOCOL, LAST_OFFER].map(ReadyUpgrade::new);
+            let protocol = SubstreamProtocol::new(SelectUpgrade::new(first, last), ());
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
         }
         for task in [&mut self.outbound, &mut self.inbound] {
