@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use lifeboat_protocol::{
     Config, Directory, Incarnation, Input, Instant, Node, NodeId, Output, VmId,
-    ownership::{Exposed, Facts, Fence, Progress, RecoveryOrder, Refusal},
+    ownership::{Exposed, Facts, Fence, Progress, RecoveryOrder, Refusal, StartKind},
     vm::{Copy, Policy, RunState, Vm},
 };
 
@@ -21,6 +21,12 @@ struct Host {
     vm: Option<RunState>,
     facts: Facts,
     journal: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+impl Host {
+    fn has_released_records(&self) -> bool {
+        self.journal.keys().any(|key| key[0] == 0xf5)
+    }
 }
 
 struct Cluster {
@@ -198,6 +204,77 @@ fn a_host_does_not_take_back_a_vm_that_was_recovered_without_a_record() {
     assert_eq!([cluster.fence(A), cluster.fence(B)], [Some(Fence::Held(vec![])), None]);
 
     cluster.hosts[B].vm = None;
+    cluster.settle();
+    assert_eq!(cluster.fence(A), None);
+}
+
+#[test]
+fn a_new_cluster_has_permits_although_a_listed_host_never_starts() {
+    let mut cluster = Cluster::new();
+    cluster.protect(&[A, B]);
+    assert!(cluster.node(A).has_permits() && cluster.node(B).has_permits());
+
+    cluster.cut_power(A);
+    cluster.start(B);
+    cluster.settle();
+    assert_eq!(cluster.recover(&[C]), Ok(()));
+    cluster.settle();
+    assert_eq!(cluster.node(B).recovery_progress(VM), Progress::Define);
+    assert!(cluster.hosts.iter().all(|host| !host.has_released_records()));
+}
+
+/// The VM is protected by the rules of release 0.2.0, and all daemons have stopped for an upgrade.
+fn released() -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.hosts.iter_mut().for_each(|host| host.facts.converts = false);
+    cluster.protect(&[A, B, C]);
+    for host in &mut cluster.hosts {
+        assert!(host.has_released_records());
+        (host.node, host.facts.converts) = (None, true);
+    }
+    cluster
+}
+
+#[test]
+fn a_host_converts_alone_and_keeps_the_permit_only_within_its_boot() {
+    for (has_booted, fence) in [(false, None), (true, Some(Fence::Held(vec!["b1".into()])))] {
+        let mut cluster = released();
+        if has_booted {
+            cluster.cut_power(A);
+        }
+        cluster.start(A);
+        cluster.step(A);
+        assert!(cluster.node(A).has_permits() && !cluster.hosts[A].has_released_records());
+        cluster.settle();
+        assert_eq!(cluster.fence(A), fence);
+        cluster.start(B);
+        cluster.settle();
+        assert_eq!(cluster.fence(A), None);
+    }
+}
+
+#[test]
+fn a_host_decides_nothing_before_it_has_converted() {
+    let mut cluster = released();
+    [A, B].into_iter().for_each(|host| cluster.start(host));
+    let now = cluster.now;
+    assert!(!cluster.node(B).stands_by_for(VM, id(A)));
+    assert_eq!(cluster.node(A).probe(VM), None);
+    let order = RecoveryOrder::new(VM, "web", "a1");
+    assert_eq!(cluster.node(B).check_recovery(now, &order), Err(Refusal::NotReady));
+    assert_eq!(cluster.node(B).request_start(now, VM, StartKind::Incoming), Err(Refusal::NotReady));
+}
+
+#[test]
+fn a_converted_vm_still_waits_for_a_host_without_records() {
+    let mut cluster = released();
+    cluster.hosts[C].journal.clear();
+    cluster.hosts[A].facts.exposed = Exposed::Named(["web".into()].into());
+    cluster.cut_power(A);
+    [A, B].into_iter().for_each(|host| cluster.start(host));
+    cluster.settle();
+    assert_eq!(cluster.fence(A), Some(Fence::Held(vec!["c1".into()])));
+    cluster.start(C);
     cluster.settle();
     assert_eq!(cluster.fence(A), None);
 }

@@ -34,7 +34,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             }
             if self.claimant(commit.id.vm, commit.to).is_some()
                 || self.could_boot(commit.id)
-                || !self.ownership.may_commit(commit.id.vm, self.local.me)
+                || !self.may_commit(commit.id.vm, self.local.me)
                 || !self.permits.may_report_gone(commit.id.vm, commit.to)
             {
                 continue;
@@ -72,7 +72,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             let node = self.local.directory.name(node);
             return Some(Handover::Claimed { node: &node }.text());
         }
-        if !self.ownership.may_commit(arrival.id.vm, source) {
+        if !self.may_commit(arrival.id.vm, source) {
             return Some(Fence::Displaced.text(&arrival.vm.name));
         }
         if !self.permits.has_taken(arrival.id.vm)

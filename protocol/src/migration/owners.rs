@@ -5,8 +5,14 @@ use core::ops::Deref;
 
 use super::{Migrations, State, in_doubt::RevokeReason};
 use crate::{
-    arrivals::Phase, compat::ownership::Handover, effects::Effects, ids::VmId, journal::Key,
-    output::Output, owner_terms::Order, time::Instant,
+    arrivals::Phase,
+    compat::ownership::Handover,
+    effects::Effects,
+    ids::{NodeId, VmId},
+    journal::Key,
+    output::Output,
+    owner_terms::Order,
+    time::Instant,
 };
 
 impl<S: Deref<Target = State>> Migrations<'_, S> {
@@ -40,6 +46,11 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             )
         });
         revoked.chain(arrived).chain(outgoing).chain(incoming).collect()
+    }
+
+    /// Whether a migration from `source` may be committed, and its copy resumed.
+    pub(super) fn may_commit(&self, vm: VmId, source: NodeId) -> bool {
+        !self.permits.state.awaits_conversion() && self.ownership.may_commit(vm, source)
     }
 
     /// When an incoming copy became complete, if this daemon saw that.

@@ -75,7 +75,9 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
 
     /// Whether the copy here is the VM's current one.
     pub(super) fn is_current(&self, vm: VmId) -> bool {
-        self.ownership.is_current(vm) && self.permits.is_current(vm)
+        !self.permits.state.awaits_conversion()
+            && self.ownership.is_current(vm)
+            && self.permits.is_current(vm)
     }
 
     /// Whether the copy here is only what the VM has left behind.

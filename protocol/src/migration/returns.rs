@@ -121,7 +121,7 @@ impl Migrations<'_, &mut State> {
     fn may_return(&self, id: MoveId) -> bool {
         let departure = self.state.departures.get(id.vm).filter(|it| it.id == id && it.is_gone());
         departure.is_some_and(|it| self.claimant(id.vm, it.to).is_none())
-            && self.ownership.may_commit(id.vm, self.local.me)
+            && self.may_commit(id.vm, self.local.me)
             && self.permits.has_taken(id.vm)
     }
 

@@ -126,6 +126,9 @@ impl Node {
             Command::DeclareDead { node, whole_site } => {
                 match self.migration().declaration_refused(now, node, whole_site) {
                     Some(reason) => fx.notice(NoticeKind::Rejected, reason),
+                    None if let Err(why) = self.check_converted() => {
+                        fx.notice(NoticeKind::Rejected, alloc::format!("{why}"))
+                    }
                     None => {
                         let copies = self.recoveries_of_copies(now, node);
                         self.inventory_mut().forget_dead(node);

@@ -77,7 +77,11 @@ impl Node {
         }
         if is_ownership(bytes) {
             self.review_owners(now, fx);
-            if let Err(error) = self.ownership_mut().receive(now, from, bytes, fx) {
+            let received = match self.awaits_conversion() {
+                true => check_message(bytes),
+                false => self.ownership_mut().receive(now, from, bytes, fx),
+            };
+            if let Err(error) = received {
                 self.local.reject(from, Rejection::Malformed { error: &error.to_string() }, fx);
             }
             self.review_owners(now, fx);

@@ -42,22 +42,24 @@ impl Node {
 
     /// How a guarded VM can start after the next boot before the daemon runs, if it can.
     pub fn probe(&self, vm: VmId) -> Option<Probe> {
+        self.check_converted().ok()?;
         ask!(self.probe(vm))
     }
 
     /// The VMs that must not start here; all others may. `None` means that the last answer stands.
     pub fn fences(&self, now: Instant) -> Option<Vec<(VmId, Fence)>> {
+        self.check_converted().ok()?;
         if self.has_permits() { self.permits().fences() } else { self.ownership().fences(now) }
     }
 
     /// Whether the driver may boot a VM: one that it has recovered, or whose start was refused while it was held.
     pub fn may_start(&self, now: Instant, vm: VmId) -> bool {
-        ask!(self.may_start(now, vm))
+        !self.awaits_conversion() && ask!(self.may_start(now, vm))
     }
 
     /// Whether the copy here is the VM's current one, so that it may be replicated and described to other hosts.
     pub fn has_current_copy(&self, vm: VmId) -> bool {
-        ask!(self.is_ready()) && ask!(self.is_current(vm))
+        !self.awaits_conversion() && ask!(self.is_ready()) && ask!(self.is_current(vm))
     }
 
     /// Whether the VM's files here may have writes that its owner lacks, so that no clean-up may touch them.
@@ -67,6 +69,9 @@ impl Node {
 
     /// What the driver must do now.
     pub fn duties(&self, now: Instant) -> Vec<(VmId, Duty)> {
+        if self.awaits_conversion() {
+            return Vec::new();
+        }
         if self.has_permits() { self.permits().duties() } else { self.ownership().duties(now) }
     }
 
@@ -96,7 +101,7 @@ impl Node {
 
     /// Whether `source` may send a replication round of a VM, and would ask this host after a boot.
     pub fn stands_by_for(&self, vm: VmId, source: NodeId) -> bool {
-        ask!(self.stands_by_for(vm, source))
+        !self.awaits_conversion() && ask!(self.stands_by_for(vm, source))
     }
 
     /// Checks a recovery onto any host against what this one knows. Changes nothing.
@@ -104,6 +109,7 @@ impl Node {
     /// # Errors
     /// What forbids it.
     pub fn check_recovery(&self, now: Instant, order: &RecoveryOrder) -> Result<(), Refusal> {
+        self.check_converted()?;
         ask!(self.check_recovery(now, order))
     }
 
@@ -112,6 +118,7 @@ impl Node {
     /// # Errors
     /// What forbids it.
     pub fn check_replacement(&self, now: Instant, order: &RecoveryOrder) -> Result<(), Refusal> {
+        self.check_converted()?;
         ask!(self.check_replacement(now, order, NodeId::of(&order.from)))
     }
 
@@ -135,7 +142,7 @@ impl Node {
     /// # Errors
     /// What forbids it. Nothing has changed then.
     pub fn recover(&mut self, now: Instant, order: RecoveryOrder) -> Result<(), Refusal> {
-        self.convert_for_takeover(now)?;
+        self.check_converted()?;
         let evacuations = self.manifest().evacuations_awaiting(now, &order);
         let copied_at = self.migration().copied_at(order.vm);
         if self.has_permits() {
@@ -177,7 +184,7 @@ impl Node {
     }
 
     fn take_fenced(&mut self, now: Instant, vm: VmId, is_not_held: bool) -> Result<(), Refusal> {
-        self.convert_for_takeover(now)?;
+        self.check_converted()?;
         if self.has_permits() {
             return self.change_permits(now, |permits, _| permits.unfence(now, vm, is_not_held));
         }
@@ -193,7 +200,7 @@ impl Node {
     /// # Errors
     /// Why not. Nothing has changed then.
     pub fn keep_instance(&mut self, now: Instant, vm: VmId) -> Result<(), Refusal> {
-        self.convert_for_takeover(now)?;
+        self.check_converted()?;
         if self.has_permits() {
             return self.change_permits(now, |permits, fx| permits.keep(now, vm, fx));
         }
@@ -270,7 +277,9 @@ impl Node {
         if self.ownership.is_enabled() {
             let handovers = self.migration().handovers();
             self.ownership.set_handovers(handovers);
-            for (vm, order) in self.ownership_mut().tick(now, fx) {
+            let orders = self.ownership_mut().tick(now, fx);
+            let decides = !self.awaits_conversion();
+            for (vm, order) in orders.into_iter().filter(|_| decides) {
                 self.migration_mut().obey(now, vm, order, fx);
             }
         }

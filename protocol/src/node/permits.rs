@@ -9,7 +9,7 @@ use crate::{
     ids::{NodeId, VmId},
     owner_terms::{Order, Recovery, RecoveryOrder},
     ownership::{Progress, Refusal, StartKind, trace::Step},
-    permits::{self, FIRST_WIRE_VERSION, Permits, frame::check_message},
+    permits::{self, Permits, frame::check_message},
     time::{Instant, milliseconds},
     wire::DecodeError,
 };
@@ -18,6 +18,15 @@ impl Node {
     /// Whether this host has converted to the rules with permits. See [`Facts::converts`](crate::ownership::Facts::converts).
     pub fn has_permits(&self) -> bool {
         self.permits.is_enabled()
+    }
+
+    /// Whether this host will convert, but has yet to. It decides nothing meanwhile.
+    pub(super) fn awaits_conversion(&self) -> bool {
+        self.permits.awaits_conversion()
+    }
+
+    pub(super) fn check_converted(&self) -> Result<(), Refusal> {
+        if self.awaits_conversion() { Err(Refusal::NotReady) } else { Ok(()) }
     }
 
     /// Whether the driver should update its gate and [`Facts`](crate::ownership::Facts) often, because a step waits for them.
@@ -35,6 +44,7 @@ impl Node {
         vm: VmId,
         kind: StartKind,
     ) -> Result<(), Refusal> {
+        self.check_converted()?;
         if !self.has_permits() {
             return if kind == StartKind::Incoming { Ok(()) } else { Err(Refusal::Fenced) };
         }
@@ -115,7 +125,11 @@ impl Node {
     }
 
     pub(super) fn review_permits(&mut self, now: Instant, fx: &mut Effects) {
-        if !self.has_permits() && self.may_be_first_to_convert(now) {
+        // The list, and a guest that has just arrived, belong in the records that are converted.
+        if self.awaits_conversion()
+            && self.ownership().is_ready()
+            && !self.migration().is_resuming()
+        {
             self.convert(fx);
         }
         if !self.has_permits() {
@@ -138,35 +152,8 @@ impl Node {
         }
     }
 
-    /// The others convert as soon as they hear of it, so it waits for a quiet moment.
-    fn may_be_first_to_convert(&self, now: Instant) -> bool {
-        let mut hosts = self.local.directory.nodes().map(|(host, _)| host);
-        self.can_convert()
-            && hosts.all(|host| host == self.local.me || self.cluster.is_up(now, host))
-            && self.requests.evacuations().all().all(|it| !self.goes_on(it.record.id))
-            && !self.ownership().is_changing()
-    }
-
-    fn can_convert(&self) -> bool {
-        let mut hosts = self.local.directory.nodes().map(|(host, _)| host);
-        self.permits.facts().converts
-            && self.ownership().is_ready()
-            && hosts.all(|host| self.cluster.wire_version(host) >= Some(FIRST_WIRE_VERSION))
-    }
-
-    /// A takeover by the released rules is not safe beside a host that may have converted unseen.
-    pub(super) fn convert_for_takeover(&mut self, now: Instant) -> Result<(), Refusal> {
-        if !self.has_permits() && self.can_convert() {
-            if self.migration().is_resuming() {
-                return Err(Refusal::NotReady);
-            }
-            self.between_reviews(now, Self::convert);
-        }
-        Ok(())
-    }
-
     fn convert(&mut self, fx: &mut Effects) {
-        if self.permits.facts().converts && !self.has_permits() {
+        if self.awaits_conversion() {
             let own = self
                 .requests
                 .outcomes()

@@ -49,7 +49,8 @@ pub struct Facts {
     /// The operator's standing confirmation that a held VM may start if nobody answers.
     pub starts_without_peers: bool,
     /// Whether the driver reports the facts below, and follows a takeover with [`crate::Node::recovery_progress`].
-    /// The node then converts to the rules with permits, for good, once all hosts support them.
+    /// The node then converts to the rules with permits, for good, as soon as it knows its VMs. Until then it
+    /// decides nothing.
     pub converts: bool,
     /// The VMs whose start the gate refuses. Remove a VM before the gate may allow it, and add it afterwards.
     pub closed: BTreeSet<VmId>,

@@ -1,6 +1,6 @@
 //! What a driver and a node tell each other about where each VM may run.
 //!
-//! The rules are in `permits`. Until all hosts have them, those of `compat::ownership` apply.
+//! The rules are in `permits`. Those of `compat::ownership` apply only without [`Facts::converts`].
 //! Both are idle until the driver calls [`crate::Node::track_owners`].
 
 mod probe;

@@ -140,6 +140,11 @@ impl State {
         &self.facts
     }
 
+    /// Whether they are about to apply.
+    pub(crate) fn awaits_conversion(&self) -> bool {
+        self.facts.converts && !self.is_enabled()
+    }
+
     /// Returns whether they have changed.
     pub(crate) fn set_facts(&mut self, facts: Facts) -> bool {
         let has_changed = self.facts != facts;

@@ -4,7 +4,6 @@
 //! Every host that could take the VM by these rules gets a seat, and so is asked after a boot.
 
 use alloc::{collections::BTreeMap, vec::Vec};
-use core::ops::Deref;
 
 use super::{
     Handover, Ownership, State, frame,
@@ -14,7 +13,7 @@ use crate::{
     effects::Effects,
     ids::{Incarnation, NodeId, VmId},
     journal::Change,
-    owner_terms::Cause,
+    owner_terms::{Cause, Exposed},
     permits::{
         ledger::Stored,
         notes::{Note, Notes},
@@ -83,14 +82,6 @@ fn note(old: &Entry) -> Note {
     }
 }
 
-impl<S: Deref<Target = State>> Ownership<'_, S> {
-    /// Whether a migration or a recovery of this host is open.
-    pub(crate) fn is_changing(&self) -> bool {
-        !self.state.handovers.is_empty()
-            || self.state.ledger.records().any(|(vm, _)| self.own_intent(vm).is_some())
-    }
-}
-
 impl Ownership<'_, &mut State> {
     /// Ends these rules on this host. Returns the name of its journal, and the converted records.
     /// `sent` has the VMs that this host has migrated, each with its destination.
@@ -130,7 +121,17 @@ impl Ownership<'_, &mut State> {
         let has_left =
             record.current().any(|(host, it)| host == me.host && it.holding != Holding::Here);
         let earlier = sent.iter().filter(|(it, _)| has_left && *it == vm).map(|(_, to)| *to);
-        for host in record.unseen_recipients().chain(destination).chain(earlier) {
+        // A host of another site that keeps no records can recover an exposed VM.
+        let is_exposed = record.copy(me.host).is_some_and(|claim| {
+            self.state.facts.as_ref().is_some_and(|facts| match &facts.exposed {
+                Exposed::Named(names) => names.contains(&claim.name),
+                Exposed::All => true,
+            })
+        });
+        let is_remote =
+            |host: &NodeId| self.local.directory.site_of(*host) != Some(self.local.site);
+        let unrecorded = self.others().filter(|host| is_exposed && is_remote(host));
+        for host in record.unseen_recipients().chain(destination).chain(earlier).chain(unrecorded) {
             let entry: &mut new::Entry =
                 members.entry(Member { host, journal: RELEASED }).or_default();
             let known = record.entries.get(&host).map(|it| number(it.revision));

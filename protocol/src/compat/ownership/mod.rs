@@ -1,4 +1,4 @@
-//! The ownership rules of release 0.2.0. They are frozen, and apply until this host [converts](conversion) its records.
+//! The ownership rules of release 0.2.0. They are frozen, and apply only to a node that never [converts](conversion).
 //!
 //! A host that has a VM *claims* it, and thereby supersedes the claims that it knows. The host with the one remaining
 //! claim is the *owner*. A host that could recover the VM declares itself a *standby*, and becomes a *witness* once the

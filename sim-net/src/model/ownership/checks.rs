@@ -91,6 +91,7 @@ pub(super) enum Mark {
     StartRefused,
     DeclaredDead,
     Converted,
+    TakenUnconverted,
     Misled,
     Unrecoverable,
     Armed,
@@ -130,6 +131,9 @@ impl Mark {
             Self::FailedOver => "ownership: failed over by a manager",
             Self::StartRefused => "ownership: start of another copy refused",
             Self::DeclaredDead => "ownership: host declared dead",
+            Self::TakenUnconverted => {
+                "ownership: taken over by the released rules during an upgrade"
+            }
             Self::Converted => "ownership: released records converted",
             Self::Misled => "ownership: a confirmation was false",
             Self::Unrecoverable => "ownership: no copy was left to heal",

@@ -297,6 +297,7 @@ impl World {
                 self.answer_probe(host, from, &bytes);
             }
             Event::Message(from, bytes) => {
+                self.note_message(host, &bytes);
                 self.input(host, Input::Received { from: from.id(), bytes });
             }
             Event::Sync(sequence, changes) => self.sync(host, sequence, changes),

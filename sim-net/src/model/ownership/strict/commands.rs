@@ -21,6 +21,8 @@ pub(super) enum Command {
     Shared(Action),
     /// All hosts get the release with permits.
     Upgrade,
+    /// This one gets the release that converts at its start.
+    UpgradeHost(Name),
     StopDaemon(Name),
     StartDaemon(Name),
     Join(Name),
@@ -99,6 +101,7 @@ impl World {
                 require(!std::mem::replace(&mut self.rules().converts, true))?;
                 self.names().for_each(|host| _ = self.apply(Action::RestartDaemon(host)));
             }
+            Command::UpgradeHost(host) => self.upgrade(host)?,
             Command::StopDaemon(host) => {
                 require(self[host].has_power && !self[host].strict.is_daemon_stopped)?;
                 self.stop_daemon(host);
@@ -223,7 +226,8 @@ impl World {
             !self.is_in_use(it) && (!self[it].has_power || self[it].recovering.is_none())
         });
         let is_true = is_true && !self.silent_for(host).any(|it| self.could_act_unattended(it));
-        self[host].asks(|node| node.has_permits()) && (is_true || self.options().is_careless)
+        let may_take_over = self[host].asks(|node| node.has_permits()) || self.is_left_behind(host);
+        may_take_over && (is_true || self.options().is_careless)
     }
 
     /// Gives a command again with `--not-held` if it asks for that. An honest operator first makes that true.

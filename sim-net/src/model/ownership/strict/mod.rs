@@ -12,6 +12,7 @@ mod commands;
 mod hook;
 mod leases;
 mod members;
+mod rolling;
 mod runbook;
 mod spec;
 #[cfg(test)]
@@ -38,6 +39,8 @@ use super::{
 struct Options {
     /// Whether the hosts begin with the released rules.
     is_upgraded: bool,
+    /// Whether they are [upgraded one at a time](rolling).
+    is_rolling: bool,
     /// Whether the last host joins later.
     has_newcomer: bool,
     /// Whether a manager fences the hosts of site a.
@@ -50,6 +53,8 @@ struct Options {
 pub(super) struct Strict {
     options: Options,
     converts: bool,
+    /// The hosts that convert before all do.
+    upgraded: BTreeSet<Name>,
     spec: Spec,
     virsh: Option<Virsh>,
     /// `None` in a world without unattended failover.
@@ -132,7 +137,8 @@ impl World {
     pub(super) fn add_strict_facts(&self, host: Name, facts: &mut Facts) {
         let Some(strict) = &self.strict else { return };
         let Host { reported: (is_closed, is_held), has_start_mark, .. } = self[host].strict;
-        (facts.converts, facts.is_traced) = (strict.converts, true);
+        (facts.converts, facts.is_traced) =
+            (strict.converts || strict.upgraded.contains(&host), true);
         facts.trusts_site_fencing = strict.options.has_manager && host.site() == "a";
         facts.closed.extend(is_closed.then_some(VM));
         facts.held.extend(is_held.then_some(VM));
@@ -184,6 +190,8 @@ impl World {
     }
 
     pub(super) fn note_record_stored(&mut self, host: Name) {
+        self.note_released_takeover(host);
+        self.note_released_arrival(host);
         let one = &self[host];
         self[host].strict.is_confirmed = self.strict.is_some()
             && one.asks(|node| !node.has_permits() && node.has_current_copy(VM))

@@ -114,7 +114,7 @@ pub(super) struct Spec {
     lent: BTreeMap<Event, Name>,
     committed: Events,
     /// The host that last received or took the VM.
-    last: Option<Name>,
+    pub(super) last: Option<Name>,
     pub(super) is_misled: bool,
 }
 

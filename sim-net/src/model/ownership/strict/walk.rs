@@ -23,8 +23,10 @@ pub fn walk(seed: u64, is_traced: bool) -> Walk {
         standbys: *random.pick(&[0, 1, 1, 2]),
         shares_disks: random.permille(250),
     };
+    let is_upgraded = random.permille(150);
     let options = Options {
-        is_upgraded: random.permille(150),
+        is_upgraded,
+        is_rolling: is_upgraded && SplitMix::named(seed, "rolling").permille(700),
         has_newcomer: setup.hosts == 4 && random.permille(400),
         has_manager: setup.hosts == 4 && setup.shares_disks && random.permille(600),
         is_careless: random.permille(150),
@@ -32,7 +34,7 @@ pub fn walk(seed: u64, is_traced: bool) -> Walk {
     Walk::of(World::strict_world(setup, options, is_traced), |world| wander(world, &mut random))
 }
 
-fn wander(world: &mut World, random: &mut SplitMix) {
+pub(super) fn wander(world: &mut World, random: &mut SplitMix) {
     // Each seed leaves out a quarter of the kinds of command.
     let omitted = random.next() & random.next();
     if world.options().is_upgraded {
@@ -42,7 +44,10 @@ fn wander(world: &mut World, random: &mut SplitMix) {
             world.cancel_evacuations();
             world.apply(Action::Settle);
         }
-        world.run_command(Command::Upgrade);
+        match world.options().is_rolling {
+            true => world.begin_rolling_upgrade(random),
+            false => _ = world.run_command(Command::Upgrade),
+        }
         (0..random.below(20)).for_each(|_| _ = world.apply(Action::Step));
     }
     for _ in 0..COMMANDS {
@@ -109,7 +114,8 @@ fn draw(world: &World, random: &mut SplitMix, omitted: u64) -> Command {
         (1, Command::Heal),
     ];
     let chosen = optional.into_iter().enumerate().filter(|(kind, _)| omitted >> kind & 1 == 0);
-    let all = Vec::from_iter(essential.into_iter().chain(chosen.map(|(_, it)| it)));
+    let mut all = Vec::from_iter(essential.into_iter().chain(chosen.map(|(_, it)| it)));
+    all.extend(world.options().is_rolling.then_some((4, Command::UpgradeHost(host))));
     pick_weighted(random, &all)
 }
 
