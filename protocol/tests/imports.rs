@@ -90,3 +90,12 @@ fn no_component_sees_the_node() {
         assert!(!imports.contains("node") && !imports.contains("Node"), "{module}");
     }
 }
+
+#[test]
+fn migrations_reach_the_released_rules_through_one_file() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/migration");
+    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let importers = paths.filter(|path| imported(&code(path)).contains("compat"));
+    let names = Vec::from_iter(importers.map(|path| path.file_name().unwrap().to_owned()));
+    assert_eq!(names, ["owners.rs"]);
+}

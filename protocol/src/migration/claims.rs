@@ -57,7 +57,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             return self.permits.has_moved_on(departure.id, departure.to);
         }
         // The times alone can mislead: a restarted host underestimates the ages of its evacuations.
-        if !self.ownership.may_have_arrived(vm, departure.to) {
+        if !self.released.may_have_arrived(vm, departure.to) {
             return false;
         }
         let to = self.local.directory.name(departure.to);
@@ -113,7 +113,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     /// Why another instance blocks a VM, if one does.
     pub(crate) fn duplicate_reason(&self, now: Instant, vm: VmId) -> Option<String> {
         if !self.is_current(vm)
-            && let Some(fence) = self.ownership.fence(now, vm).or_else(|| self.permits.fence(vm))
+            && let Some(fence) = self.fence(now, vm)
         {
             return Some(fence.text(&self.host.vms().get(&vm)?.name));
         }

@@ -249,7 +249,7 @@ impl Migrations<'_, &mut State> {
                 fx.erase(&Key::Stranded(id));
                 if self.state.departures.get(id.vm).is_some()
                     || self.runs_idle(id.vm)
-                    || self.ownership.has_own_instance(id.vm)
+                    || self.released.has_own_instance(id.vm)
                     || self.permits.is_enabled() && !self.permits.is_sent(id.vm)
                 {
                     fx.send_after_durable(from, Direct::Closed { id });

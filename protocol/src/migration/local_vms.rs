@@ -8,9 +8,8 @@
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 
-use super::{Migrations, State, in_doubt::RevokeReason, starts::attempt_policy};
+use super::{Migrations, State, in_doubt::RevokeReason, owners::Leftover, starts::attempt_policy};
 use crate::{
-    compat::ownership::Leftover,
     departures::Departure,
     effects::Effects,
     ids::{MoveId, VmId},

@@ -6,7 +6,6 @@ use core::ops::Deref;
 use super::{Migrations, State, results::UNKNOWN_EVACUATION};
 use crate::{
     arrivals::{Arrival, Room},
-    compat::ownership::Leftover,
     departures::{
         Answer, Asked, Departure, answer_without_record,
         step::{self, Ended},
@@ -205,11 +204,11 @@ impl Migrations<'_, &mut State> {
             // And the source may have committed, and have the VM again from an older replica.
             Direct::SourceKept { .. }
                 if (arrival.restored
-                    || arrival.waits_for_word(now) && self.ownership.is_guarded(id.vm))
+                    || arrival.waits_for_word(now) && self.released.is_guarded(id.vm))
                     && (arrival.vm.state.resumes() || arrival.vm.is_only_disks())
-                    && self.ownership.may_have_stopped_copy(id.vm) =>
+                    && self.released.may_have_stopped_copy(id.vm) =>
             {
-                arrival.is_disowned = self.ownership.is_ready();
+                arrival.is_disowned = self.released.is_ready();
             }
             // An administrator may have started the guest here. The record decides what becomes of its disks.
             Direct::SourceKept { .. } if may_have_run && arrival.is_declined => {}
@@ -222,9 +221,9 @@ impl Migrations<'_, &mut State> {
                 if arrival.restored
                     && arrival.vm.state.resumes()
                     && !arrival.waits_complete()
-                    && self.ownership.may_have_stopped_copy(id.vm) =>
+                    && self.released.may_have_stopped_copy(id.vm) =>
             {
-                match self.ownership.is_unfenced_on(id.vm, from) {
+                match self.released.is_unfenced_on(id.vm, from) {
                     None => {}
                     Some(true) => arrival.is_disowned = true,
                     Some(false) => arrival.source_withholds(fx),
@@ -252,7 +251,7 @@ impl Migrations<'_, &mut State> {
         }
         let claimed = self.claimant(id.vm, from).is_some();
         let may_begin = self.permits.may_begin(now, id, from);
-        let is_handed_over = self.ownership.is_handed_over(id, from) && may_begin == Ok(true);
+        let is_handed_over = self.released.is_handed_over(id, from) && may_begin == Ok(true);
         let Some(departure) =
             self.state.departures.by_id(id).filter(|departure| departure.to == from)
         else {
@@ -290,11 +289,9 @@ impl Migrations<'_, &mut State> {
                 Ended::No
             }
             // The copy may have been resumed by a recovery. The destination repeats the message.
-            Direct::Settled { .. } if self.ownership.may_have_diverged(id.vm) => Ended::No,
+            Direct::Settled { .. } if self.released.may_have_diverged(id.vm) => Ended::No,
             // The driver can undefine a VM with snapshots only while its migration is open.
-            Direct::Settled { .. } if self.ownership.leftover(now, id) == Leftover::Unknown => {
-                Ended::No
-            }
+            Direct::Settled { .. } if self.released.is_leftover_unknown(now, id) => Ended::No,
             Direct::Settled { downtime_ms, ago_ms, .. } if !self.permits.has_handed_over(id.vm) => {
                 departure.confirmed = Some((downtime_ms, ago_ms, now));
                 Ended::No
@@ -379,9 +376,9 @@ impl Migrations<'_, &mut State> {
                     fx.out(Output::AbortMove { id });
                 }
                 let elsewhere = self.has_settled_elsewhere(vm, from)
-                    || copy == Copy::MovedAway && self.ownership.has_passed_by(vm, id.source, from);
+                    || copy == Copy::MovedAway && self.released.has_passed_by(vm, id.source, from);
                 let is_recovered =
-                    copy == Copy::ShutOff && !outgoing && self.ownership.awaits_first_boot(vm);
+                    copy == Copy::ShutOff && !outgoing && self.released.awaits_first_boot(vm);
                 match elsewhere && !copy.is_live() || is_recovered {
                     _ if busy => None,
                     true => Some(Answer::Kept),
@@ -393,7 +390,7 @@ impl Migrations<'_, &mut State> {
                 let nothing = arrival.has_no_guest(copy);
                 Some(Answer::Has(if nothing { Copy::Absent } else { copy }))
             } else if copy == Copy::Absent
-                || self.ownership.was_taken_from(vm, id.source)
+                || self.released.was_taken_from(vm, id.source)
                 || self.permits.has_taken_over(vm)
                 || !copy.is_live() && copy != Copy::Incoming && self.permits.is_left_over(vm)
             {

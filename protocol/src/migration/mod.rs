@@ -9,7 +9,7 @@ pub(crate) mod commit;
 pub(crate) mod in_doubt;
 pub(crate) mod local_vms;
 pub(crate) mod messages;
-mod owners;
+pub(crate) mod owners;
 mod permits;
 mod restarts;
 pub(crate) mod results;
@@ -33,7 +33,6 @@ use crate::{
     arrivals::Arrivals,
     bandwidth::Bandwidth,
     cluster::Cluster,
-    compat::ownership::Ownership,
     departures::{
         Departures, GivingUp, Phase,
         step::{self, Ended},
@@ -121,7 +120,7 @@ pub(crate) struct Migrations<'a, S = &'a State> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) requests: &'a Requests,
     pub(crate) inventory: Inventories<'a>,
-    pub(crate) ownership: Ownership<'a>,
+    pub(crate) released: owners::Released<'a>,
     pub(crate) permits: Permits<'a>,
     pub(crate) bandwidth: Bandwidth<'a>,
 }

@@ -1,19 +1,65 @@
-//! Tells [`crate::compat::ownership`] about the open migrations, and ends those that a recovery has overtaken.
+//! All that migrations have to do with the rules of release 0.2.0, in [`crate::compat::ownership`].
+//!
+//! It tells them about the open migrations, asks them, and ends the migrations that a recovery has overtaken.
 
 use alloc::collections::BTreeMap;
 use core::ops::Deref;
 
 use super::{Migrations, State, in_doubt::RevokeReason};
+pub(super) use crate::compat::ownership::Leftover;
 use crate::{
     arrivals::Phase,
-    compat::ownership::Handover,
+    compat::ownership::{Handover, Ownership},
     effects::Effects,
-    ids::{NodeId, VmId},
+    ids::{MoveId, NodeId, VmId},
     journal::Key,
     output::Output,
-    owner_terms::Order,
+    owner_terms::{Fence, Order},
     time::Instant,
 };
+
+/// Those rules. On a host with permits they have no record, and object to nothing.
+pub(crate) struct Released<'a>(Ownership<'a>);
+
+impl<'a> From<Ownership<'a>> for Released<'a> {
+    fn from(rules: Ownership<'a>) -> Self {
+        Self(rules)
+    }
+}
+
+/// Passes on the questions that permits answer in another place, or not at all.
+macro_rules! questions {
+    ($(fn $name:ident($($argument:ident: $type:ty),*) -> $answer:ty;)+) => {
+        $(pub(super) fn $name(&self, $($argument: $type),*) -> $answer {
+            self.0.$name($($argument),*)
+        })+
+    };
+}
+
+impl Released<'_> {
+    questions! {
+        fn is_ready() -> bool;
+        fn is_guarded(vm: VmId) -> bool;
+        fn is_handed_over(id: MoveId, to: NodeId) -> bool;
+        fn is_unfenced_on(vm: VmId, host: NodeId) -> Option<bool>;
+        fn awaits_first_boot(vm: VmId) -> bool;
+        fn has_own_instance(vm: VmId) -> bool;
+        fn has_passed_by(vm: VmId, source: NodeId, destination: NodeId) -> bool;
+        fn may_have_arrived(vm: VmId, to: NodeId) -> bool;
+        fn may_have_diverged(vm: VmId) -> bool;
+        fn may_have_stopped_copy(vm: VmId) -> bool;
+        fn was_taken_from(vm: VmId, source: NodeId) -> bool;
+    }
+
+    /// Whether this host keeps its records by them.
+    pub(super) fn apply(&self) -> bool {
+        self.0.boot().is_some()
+    }
+
+    pub(super) fn is_leftover_unknown(&self, now: Instant, id: MoveId) -> bool {
+        self.0.leftover(now, id) == Leftover::Unknown
+    }
+}
 
 impl<S: Deref<Target = State>> Migrations<'_, S> {
     pub(crate) fn handovers(&self) -> BTreeMap<VmId, Handover> {
@@ -50,7 +96,46 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
 
     /// Whether a migration from `source` may be committed, and its copy resumed.
     pub(super) fn may_commit(&self, vm: VmId, source: NodeId) -> bool {
-        !self.permits.state.awaits_conversion() && self.ownership.may_commit(vm, source)
+        !self.permits.state.awaits_conversion() && self.released.0.may_commit(vm, source)
+    }
+
+    /// Whether Lifeboat itself may boot the VM here.
+    pub(super) fn may_start(&self, now: Instant, vm: VmId) -> bool {
+        !self.permits.state.awaits_conversion()
+            && (!self.released.apply() || self.released.0.may_start(now, vm))
+            && self.permits.may_start(now, vm)
+    }
+
+    /// Why the VM must not start here.
+    pub(super) fn fence(&self, now: Instant, vm: VmId) -> Option<Fence> {
+        self.released.0.fence(now, vm).or_else(|| self.permits.fence(vm))
+    }
+
+    /// Whether the copy here is the VM's current one.
+    pub(super) fn is_current(&self, vm: VmId) -> bool {
+        !self.permits.state.awaits_conversion()
+            && self.released.0.is_current(vm)
+            && self.permits.is_current(vm)
+    }
+
+    /// Whether the copy here is only what the VM has left behind.
+    pub(super) fn is_left_over(&self, vm: VmId) -> bool {
+        self.released.0.is_left_over(vm) || self.permits.is_left_over(vm)
+    }
+
+    /// Whether the definition that a migration has left here may be removed.
+    pub(super) fn leftover(&self, now: Instant, id: MoveId) -> Leftover {
+        match (self.permits.is_newest_here(id.vm), self.permits.has_permit(id.vm)) {
+            (true, true) => Leftover::Last,
+            (true, false) => Leftover::Unknown,
+            (false, _) if self.permits.may_become_newest(id.vm) => Leftover::Unknown,
+            (false, _) => self.released.0.leftover(now, id),
+        }
+    }
+
+    /// Identifies this boot of the host, if it keeps ownership records.
+    pub(super) fn boot(&self) -> Option<u64> {
+        self.released.0.boot().or(self.permits.boot())
     }
 
     /// When an incoming copy became complete, if this daemon saw that.

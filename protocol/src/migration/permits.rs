@@ -6,10 +6,9 @@ use core::ops::Deref;
 use super::{Migrations, State};
 use crate::{
     arrivals::{self, Arrival},
-    compat::ownership::Leftover,
     departures::{self, Departure, step::Ended},
     effects::Effects,
-    ids::{MoveId, VmId},
+    ids::VmId,
     permits::{Leg, Stage},
     time::{Instant, milliseconds},
     vm::RunState,
@@ -71,33 +70,6 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         };
         self.state.arrivals.all().any(resumes)
             || self.state.arrivals.settled().any(|it| it.is_new())
-    }
-
-    /// Whether the copy here is the VM's current one.
-    pub(super) fn is_current(&self, vm: VmId) -> bool {
-        !self.permits.state.awaits_conversion()
-            && self.ownership.is_current(vm)
-            && self.permits.is_current(vm)
-    }
-
-    /// Whether the copy here is only what the VM has left behind.
-    pub(super) fn is_left_over(&self, vm: VmId) -> bool {
-        self.ownership.is_left_over(vm) || self.permits.is_left_over(vm)
-    }
-
-    /// Whether the definition that a migration has left here may be removed.
-    pub(super) fn leftover(&self, now: Instant, id: MoveId) -> Leftover {
-        match (self.permits.is_newest_here(id.vm), self.permits.has_permit(id.vm)) {
-            (true, true) => Leftover::Last,
-            (true, false) => Leftover::Unknown,
-            (false, _) if self.permits.may_become_newest(id.vm) => Leftover::Unknown,
-            (false, _) => self.ownership.leftover(now, id),
-        }
-    }
-
-    /// Identifies this boot of the host, if it keeps ownership records.
-    pub(super) fn boot(&self) -> Option<u64> {
-        self.ownership.boot().or(self.permits.boot())
     }
 }
 

@@ -161,10 +161,8 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             || self.permits.is_enabled()
             || self.inventory.current_incarnation(now, to).is_some();
         is_informed
-            && !self.permits.state.awaits_conversion()
             && self.inventory.others_running(now, id.vm).next().is_none()
-            && (self.ownership.boot().is_none() || self.ownership.may_start(now, id.vm))
-            && self.permits.may_start(now, id.vm)
+            && self.may_start(now, id.vm)
     }
 }
 

@@ -3,11 +3,10 @@
 use alloc::{string::String, vec::Vec};
 use core::{ops::Deref, time::Duration};
 
-use super::{Migrations, State, local_vms::ended_on_its_way};
+use super::{Migrations, State, local_vms::ended_on_its_way, owners::Leftover};
 use crate::{
     arrivals::settled::Settled,
     codes::Code,
-    compat::ownership::Leftover,
     departures::{Departure, GivingUp, Remedy, step::Ended},
     effects::{Effects, Event},
     ids::{EvacuationId, NodeId, VmId},

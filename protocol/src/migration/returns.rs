@@ -67,7 +67,7 @@ impl Migrations<'_, &mut State> {
     ) {
         let source = self.cluster.membership().up_peer(now, id.source);
         // The rules of release 0.2.0 would let an administrator start the VM here while it goes back.
-        let can_return = self.ownership.boot().is_none()
+        let can_return = !self.released.apply()
             && source.is_some_and(|it| it.heartbeat.host.hypervisor_up)
             && self.cluster.wire_version(id.source) >= Some(FIRST_WIRE_VERSION);
         let Some(arrival) = self.state.arrivals.by_id(id) else { return };

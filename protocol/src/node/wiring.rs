@@ -69,7 +69,7 @@ macro_rules! wire {
     };
     (migration, $node:ident, $state:expr) => {
         Migrations {
-            ownership: wire!(ownership, $node, &$node.ownership),
+            released: wire!(ownership, $node, &$node.ownership).into(),
             permits: wire!(permits, $node, &$node.permits),
             bandwidth: wire!(bandwidth, $node, &$node.bandwidth),
             inventory: wire!(inventory, $node, &$node.inventory),
