@@ -9,18 +9,22 @@ answers_as_before() { # NAME FILTER COMMAND...
     expect_equal "missing keys of $1" "$(jq -cs "map($shape) | .[0] - .[1]" "$recorded/answers/$1.json" "$WORK/$1.json")" '[]'
 }
 
+unpack_stores() { # HOST RECORDING
+    local state_dir
+    state_dir=$(host_path "$1" /var/lib/lifeboat)
+    tar -xzf "$2/$1/files.tar.gz" -C "$(host_path "$1" /)"
+    tar -cC "$2/$1" --exclude={./{boot,fences}.json,'*.gz',./{web,lost}.xml} . | tar -xkC "$state_dir"
+    gzip -dc "$2/$1/journal.redb.gz" >"$state_dir/journal.redb"
+    # The records identify each image by its inode, which no copy can keep.
+    on "$1" python3 "$2/../stores-11e0f5e7/renumber" /var/lib/lifeboat "$IMAGES"
+}
+
 # The host gives the same answers, every recovery point has its contents, and a VM with UEFI and a TPM boots from the oldest one.
 start_on_stores_of() { # COMMIT
-    local recorded state_dir vm ended point points time sum
+    local recorded vm ended point points time sum
     recorded=$(readlink -e "${lib:?}/../../compat/stores-$1")
     lab_up A=a1 B=b1
-    state_dir=$(host_path b1 /var/lib/lifeboat)
-
-    tar -xzf "$recorded/b1/files.tar.gz" -C "$(host_path b1 /)"
-    tar -cC "$recorded/b1" --exclude={./{boot,fences}.json,'*.gz',./{web,lost}.xml} . | tar -xkC "$state_dir"
-    gzip -dc "$recorded/b1/journal.redb.gz" >"$state_dir/journal.redb"
-    # The records identify each image by its inode, which no copy can keep.
-    on b1 python3 "$recorded/../stores-11e0f5e7/renumber" /var/lib/lifeboat "$IMAGES"
+    unpack_stores b1 "$recorded"
     for vm in web lost; do virsh_at b1 define "$recorded/b1/$vm.xml"; done
     settle
     lab power-cut b1
