@@ -1,6 +1,7 @@
 //! All that a task can ask the event loop to change in the protocol, beside its inputs.
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
@@ -159,7 +160,16 @@ fn unfence(node: &mut Node, now: Instant, vm: VmId, is_not_held: bool) -> Result
 
 fn decisions(node: &Node, now: Instant) -> Option<(BTreeMap<VmId, Guarded>, Fences)> {
     let name = |vm: VmId| node.owner_view(vm).map_or_else(|| vm.to_string(), |view| view.name);
-    let fences = node.fences(now)?.into_iter().map(|(vm, fence)| (vm, (name(vm), fence)));
+    // An exposed VM is held before it has a record.
+    let listed = LazyCell::new(|| node.vms_view(now));
+    let fences = node.fences(now)?.into_iter().map(|(vm, fence)| {
+        let is_unrecorded = matches!(fence, Fence::Held(_)) && node.owner_view(vm).is_none();
+        let own = is_unrecorded.then(|| {
+            let me = node.directory().name(node.id());
+            listed.iter().find(|it| it.vm.vm.id == vm && it.host == me)
+        });
+        (vm, (own.flatten().map_or_else(|| name(vm), |it| it.vm.vm.name.clone()), fence))
+    });
     let guarded = node.guarded_vms().into_iter().map(|vm| {
         (vm, Guarded { name: name(vm), probe: node.probe(vm), needs_permit: node.has_permits() })
     });

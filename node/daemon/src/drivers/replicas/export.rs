@@ -83,9 +83,15 @@ impl Service {
             known.await.ok_or_else(|| RequestError::failed("their owners are not known"))?;
         // A host that has not been heard may still run a release that recovers VMs without a record.
         let are_all_recorded = tracking == [Some(true)].into();
-        let unsure_names = unsure.values().flatten().cloned().collect();
-        // After a failure they stay exposed.
-        let _ = self.gatekeeper.narrow_exposed(unsure_names, are_all_recorded).await;
+        // An exposed VM may have no record yet, and must stay on the list until it has one.
+        let names = all.iter().filter_map(|(vm, definition)| {
+            let recorded = unsure.get(vm)?.clone();
+            Some(definition.as_ref().map(|it| it.summary.name.clone()).or(recorded))
+        });
+        if let Some(names) = names.collect::<Option<BTreeSet<String>>>() {
+            // After a failure they stay exposed.
+            let _ = self.gatekeeper.narrow_exposed(names, are_all_recorded).await;
+        }
         // A recovery has to boot a VM that was down only for a restart.
         let down = self
             .decider
