@@ -91,12 +91,17 @@ impl World {
         }
     }
 
+    /// Its last change by the released rules may be in the same journal write as its conversion.
+    fn is_unconverted(&mut self, host: Name) -> bool {
+        self.options().is_rolling && !self.has_converted(host)
+    }
+
     /// Does for a takeover by the released rules what the specification's `TakeOver` does.
     pub(super) fn note_released_takeover(&mut self, host: Name) {
         let is_taken = |(owner, cause): &(String, Cause)| {
             owner == host.text() && matches!(cause, Cause::Recovered | Cause::Unfenced)
         };
-        if self.is_left_behind(host)
+        if self.is_unconverted(host)
             && self[host].view().is_some_and(|it| it.owners.iter().any(is_taken))
             && std::mem::take(&mut self[host].strict.is_ordered)
         {
@@ -108,10 +113,11 @@ impl World {
 
     /// The same for a migration and `Take`, if it has brought the newest disk.
     pub(super) fn note_released_arrival(&mut self, host: Name) {
-        let one = &self[host];
-        if self.is_left_behind(host)
-            && one.view().is_some_and(|it| it.owners == [(host.text().into(), Cause::Migrated)])
-            && self.strict.as_ref().is_some_and(|it| it.newest.is_subset(&one.disk))
+        if self.is_unconverted(host)
+            && self[host]
+                .view()
+                .is_some_and(|it| it.owners == [(host.text().into(), Cause::Migrated)])
+            && self.strict.as_ref().is_some_and(|it| it.newest.is_subset(&self[host].disk))
         {
             self.rules().spec.last = Some(host);
         }

@@ -517,6 +517,11 @@ impl World {
         }
     }
 
+    /// Whether a host's conversion is durable.
+    pub(super) fn has_converted(&mut self, host: Name) -> bool {
+        self.spec().host(host).member.is_some()
+    }
+
     pub(super) fn is_in_use(&self, host: Name) -> bool {
         let is_busy = self.strict.as_ref().is_some_and(|it| it.spec.is_busy(host));
         let has_old_poll = self[host].asks(|node| !node.has_permits())
