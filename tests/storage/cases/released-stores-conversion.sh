@@ -106,8 +106,7 @@ define a1 db
 virsh_at a1 define "$recorded/b1/lost.xml"
 virsh_at a1 autostart db
 virsh_at a1 autostart lost
-settle
-blackout a1 b1
+for host in a1 b1; do stop_daemon $host; done
 reset a1 old_state a1 stores-deba3da recoverable.json
 reset b1 old_state b1 stores-deba3da recoveries.json
 boot_host a1
