@@ -1,6 +1,6 @@
 //! Golden bytes of the released wire and journal versions.
 
-use alloc::{collections::BTreeMap, format, string::String, vec, vec::Vec};
+use alloc::{collections::BTreeMap, format, vec::Vec};
 
 use crate::{
     Config, Directory, Incarnation, Input, Instant, Node, NodeId, Output, journal,
