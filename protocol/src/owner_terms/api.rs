@@ -243,6 +243,8 @@ pub enum Refusal {
     NoLease,
     /// This host runs a release that the deciding host cannot ask.
     Incompatible(String),
+    /// The host that is to get the VM does not list this member.
+    UnlistedMember(String),
 }
 
 /// A VM's ownership, as this host knows it. Hosts are given by name.

@@ -189,6 +189,11 @@ impl fmt::Display for Refusal {
             ),
             Self::NotHere => f.write_str("it is not defined on that host; see `lifeboat owners`"),
             Self::NotFenced => f.write_str("it is neither held nor fenced on this host"),
+            Self::UnlistedMember(host) => write!(
+                f,
+                "it does not list {host}, so it cannot take a VM from a host that does; add {host} there, see \
+                 `lifeboat status`"
+            ),
             Self::Unacknowledged(host) => write!(
                 f,
                 "{host} could recover it, is unreachable, and has never heard of the new host; choose another \

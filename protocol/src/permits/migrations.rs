@@ -105,6 +105,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         if let Some((handover, rules)) = handover
             && let Part::Offered { is_acknowledged, .. } = rules.part()
         {
+            if let Some(host) = self.unlisted_by(now, id.vm, to).filter(|_| !is_acknowledged) {
+                return Err(Refusal::UnlistedMember(self.host_name(id.vm, host)));
+            }
             let is_released = match handover.purpose {
                 Purpose::Migration(it) => it == id,
                 Purpose::PostCopy(it) => it == id && !rules.has_permit(),

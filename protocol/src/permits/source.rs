@@ -27,6 +27,8 @@ const REQUEST_LIFE: Duration = Duration::from_secs(3);
 pub(super) const BEGINS_WITHIN: Duration = Duration::from_secs(15);
 /// How long a commit may take to come back as the destination's generation, before the source asks what has happened.
 const TAKEN_WITHIN: Duration = Duration::from_secs(2);
+/// How long a destination may take to hear of a host that has just joined.
+const LISTED_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Pending {
@@ -62,6 +64,13 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     pub(super) fn awaits_take(&self, now: Instant, vm: VmId) -> bool {
         let committed_at = self.state.offers.get(&vm).and_then(|it| it.committed_at);
         committed_at.is_some_and(|at| now.since(at) < TAKEN_WITHIN)
+    }
+
+    /// A member that the destination of a lasting offer does not know. It accepts no seat until it does, and the
+    /// migrations behind this one would wait too.
+    pub(super) fn unlisted_by(&self, now: Instant, vm: VmId, to: NodeId) -> Option<NodeId> {
+        self.state.offers.get(&vm).filter(|it| now.since(it.since) >= LISTED_WITHIN)?;
+        self.others().find(|host| !self.state.ledger.has_acknowledged(to, *host))
     }
 
     /// Whether the hypervisor's list may still show a guest that this daemon has let go.
