@@ -208,6 +208,10 @@ impl Migrations<'_, &mut State> {
         fx.out(Output::CloseMove { id });
         let (name, to) = (&departure.vm.name, self.local.directory.name(departure.to));
         let said = match why {
+            // This host has the permit again. Nothing else tells the operator that the VM waits for a boot.
+            RevokeReason::Unfenced if self.permits.is_enabled() && !self.permits.runs(vm) => {
+                Some((NoticeKind::Vm, Handover::OffAtSource { name, to: &to }.text()))
+            }
             RevokeReason::LostThere | RevokeReason::Unfenced => None,
             RevokeReason::DeclaredDead => {
                 Some((NoticeKind::Unknown, Handover::Revoked { name, to: &to }.text()))

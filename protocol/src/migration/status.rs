@@ -59,6 +59,10 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
                 Some(third) => Handover::Withheld { third: &third, to: &to }.text(),
                 None if let Some(reason) = self.state.returns.reason(departure.id) =>
                     Handover::NotDefinedAgain { to: &to, reason }.text(),
+                // The destination has confirmed it. This host must still journal that its seat is closed.
+                None if let Some(fault) =
+                    departure.confirmed.and(self.host.journal_fault_text()) =>
+                    Handover::NotJournalled { to: &to, fault: &fault }.text(),
                 None if departure.lost_there => Handover::CopyLostThere { to: &to }.text(),
                 None if silent && was_running =>
                     Handover::MayRunOnUnreachable { to: &to, me: &me }.text(),

@@ -64,6 +64,9 @@ texts! {
     Revoked { name: &'a str, to: &'a str } [DeclaredDead] =>
         "withdrew the handover of {name} to {to}, which was declared dead; boot it from its \
          disks on another host with `virsh start`",
+    OffAtSource { name: &'a str, to: &'a str } =>
+        "withdrew the handover of {name} to {to}; this host has the VM again, and it is off; boot \
+         it with `virsh start`",
     StartedAtSource { name: &'a str, to: &'a str } [CommitWithheld] =>
         "{name} was started here after its handover to {to}, so a copy waiting there will not be \
          resumed; `virsh destroy` that copy",
@@ -87,6 +90,8 @@ texts! {
          --declare-dead {to}` on {me}, then boot it from its disks on another host",
     Unconfirmed { to: &'a str } [HandoverUnconfirmed] =>
         "handed over to {to}, which has not confirmed it; run `lifeboat events` on {to}",
+    NotJournalled { to: &'a str, fault: &'a str } [JournalFailed] =>
+        "it has arrived at {to}, but {fault}; check the disk of state_dir there",
     NotBooted { to: &'a str, why: &'a str } => "handed over to {to}, which reports: {why}",
     BootFailed { reason: &'a str } [ResumeFailed] =>
         "it has not booted: {reason}; correct that, and it boots by itself",
