@@ -8,7 +8,7 @@ use lifeboat_protocol::{
     vm::Vm,
 };
 
-use super::hypervisor::{Hypervisor, Place};
+use super::hypervisor::{Guest, Hypervisor, Place};
 
 /// One host's gate. It outlives the daemon and its journal.
 #[derive(Debug, Default)]
@@ -42,4 +42,9 @@ impl Gate {
 /// The libvirt driver lists a guest only once all its memory has arrived.
 pub(super) fn hide_incoming(hypervisor: &Hypervisor, list: &mut Vec<Vm>) {
     list.retain(|vm| hypervisor.place(vm.id) != Some(Place::Incoming));
+}
+
+/// The memory of those guests. The driver's figures lack it too, because the node still has it reserved.
+pub(super) fn hidden_memory(hypervisor: &Hypervisor) -> u64 {
+    hypervisor.guests.values().filter(|it| it.place == Place::Incoming).map(Guest::memory).sum()
 }

@@ -72,7 +72,8 @@ impl World {
         if one.daemon.is_none() || !answers {
             return;
         }
-        let used = one.hypervisor.memory_used();
+        let hidden = if self.has_gates { super::gate::hidden_memory(&one.hypervisor) } else { 0 };
+        let used = one.hypervisor.memory_used() - hidden;
         let left = |(at, known): (u64, bool)| known.then(|| at.saturating_sub(self.now));
         let sample = HostSample {
             memory_total: one.hypervisor.memory,
