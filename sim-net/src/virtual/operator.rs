@@ -22,6 +22,8 @@ const REACHABLE_AFTER: u64 = 10 * SECOND;
 #[derive(Debug)]
 pub(crate) struct Operator {
     habits: scenario::Operator,
+    /// Whether it runs `unfence`, `recover` and `virsh start` where daemons with permits advise that.
+    pub(super) follows_advice: bool,
     /// When each host was first seen without power.
     off_since: BTreeMap<usize, u64>,
     /// The VMs whose outdated copies it has destroyed, by host, until it boots them.
@@ -36,7 +38,15 @@ impl Operator {
     pub(crate) fn new(habits: scenario::Operator, seed: u64) -> Self {
         let random = SplitMix::named(seed, "operator");
         let (off_since, destroyed, advised_boots) = Default::default();
-        Self { habits, off_since, destroyed, advised_boots, erred_at: 0, random }
+        Self {
+            habits,
+            follows_advice: true,
+            off_since,
+            destroyed,
+            advised_boots,
+            erred_at: 0,
+            random,
+        }
     }
 
     pub(crate) fn read(&mut self, host: usize, notice: &Notice) {
@@ -82,7 +92,7 @@ impl World {
 
     pub(crate) fn let_operator_act(&mut self) {
         // A repeated declaration would make the daemon refuse the takeover that it has advised.
-        if self.has_gates && self.is_all_reachable() {
+        if self.has_gates && self.operator.follows_advice && self.is_all_reachable() {
             self.take_over_waiting_vms();
             self.boot_advised_vms();
         }

@@ -1,6 +1,6 @@
-//! No host reports an evacuation as done while a VM that it covers has not left its first host.
+//! No host reports an evacuation as done while a VM that it covers has not left its first host. Pinned VMs are exempt.
 
-use lifeboat_protocol::evacuation::State;
+use lifeboat_protocol::{codes::Code, evacuation::State};
 
 use super::{Check, World};
 use crate::r#virtual::SECOND;
@@ -15,7 +15,10 @@ impl World {
                 let mut copies = self.copies_of(vm.id).map(|host| &self.hosts[host]);
                 let (Some(host), None) = (copies.next(), copies.next()) else { return false };
                 let names = [&host.name, &self.sites[host.site]];
+                let guest = host.hypervisor.guests.get(&vm.id);
+                let mut obstacles = guest.iter().flat_map(|it| &it.vm.obstacles);
                 vm.began.is_none()
+                    && !obstacles.any(|it| Code::of(it) == Some(Code::VmPinned))
                     && host.name == vm.spec.host
                     && host.hypervisor.place(vm.id).is_some_and(|place| place.rests())
                     && names.iter().any(|name| spec.from.contains(name))

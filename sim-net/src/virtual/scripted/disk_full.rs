@@ -119,9 +119,15 @@ fn what_has_begun_goes_on() {
     world.run_until(LIMIT, "the first one is under way", begun);
     world.fill_disk(A1);
     world.run_until(LIMIT, "it has arrived", |world| {
-        world.home(world.vms[0]).is_some_and(|host| host >= B1)
+        world
+            .places(world.vms[0])
+            .iter()
+            .any(|(host, place)| *host >= B1 && *place == Place::Running)
     });
     world.run(Duration::from_secs(20));
+    // The migration stays open until its source can journal that it has given up its seat.
+    let first = listed(&world, A2, A1).into_iter().find(|one| one.vm.id == world.vms[0]);
+    assert_journal_failed(&first.expect("it is listed").reasons, "it has arrived at b");
     assert_eq!(world.home(world.vms[1]), Some(A1), "the second one does not begin");
     world.empty_disk(A1);
     finish(&mut world);
@@ -181,8 +187,20 @@ fn fill_once_it_knows(world: &mut Cluster, host: usize) {
     world.fill_disk(host);
 }
 
-#[test]
-fn an_order_that_waits_for_the_journal_is_taken_back() {
+fn has_begun(world: &Cluster) -> bool {
+    world.node(A1).departures().all().any(|one| one.begun())
+}
+
+/// Runs the world of `make` until just before a1 journals the order for its first migration. Its offer is durable then.
+fn just_before_the_order(make: fn() -> Cluster) -> Cluster {
+    let took = make().run_until(LIMIT, "it begins", has_begun);
+    let mut world = make();
+    world.run(took - Duration::from_micros(1));
+    world
+}
+
+/// Only a1 reaches the safe site, and has just asked for room there.
+fn asked_for_room() -> Cluster {
     let mut world = three_vms();
     // Its other records are written before anything can start.
     world.cut(&[A1, A2], &[B1, B2]);
@@ -194,9 +212,26 @@ fn an_order_that_waits_for_the_journal_is_taken_back() {
         world.node(host).arrivals().all().any(|one| one.id.source == world.hosts[A1].id)
     };
     world.run_until(LIMIT, "it asks for room", |world| from_a1(world, B1) || from_a1(world, B2));
+    world
+}
+
+#[test]
+fn an_offer_that_waits_for_the_journal_is_taken_back() {
+    let mut world = asked_for_room();
     world.fill_disk(A1);
-    let starts = |world: &Cluster| world.node(A1).departures().all().any(|one| one.begun());
-    world.run_until(LIMIT, "the order waits", starts);
+    assert_taken_back(world);
+}
+
+#[test]
+fn an_order_that_waits_for_the_journal_is_taken_back() {
+    let mut world = just_before_the_order(asked_for_room);
+    world.fill_disk(A1);
+    world.run_until(LIMIT, "the order waits", has_begun);
+    assert_taken_back(world);
+}
+
+#[track_caller]
+fn assert_taken_back(mut world: Cluster) {
     let said: Vec<&str> = world.notices_of(A1).iter().map(|one| one.text.as_str()).collect();
     assert!(!said.iter().any(|text| text.contains("started migrating")), "{said:#?}");
     world.run(Duration::from_secs(2));
@@ -235,10 +270,13 @@ fn hang_once_it_knows(world: &mut Cluster, host: usize) {
 
 #[test]
 fn a_source_whose_disk_hangs_says_so_and_gives_back_what_waits() {
-    let mut world = three_vms();
-    hang_once_it_knows(&mut world, A1);
-    let starts = |world: &Cluster| world.node(A1).departures().all().any(|one| one.begun());
-    world.run_until(LIMIT, "the order waits", starts);
+    let mut world = just_before_the_order(|| {
+        let mut world = three_vms();
+        world.evacuate(B2);
+        world
+    });
+    world.hang_disk(A1);
+    world.run_until(LIMIT, "the order waits", has_begun);
     world.run(Duration::from_secs(7));
     assert_eq!(world.node(A1).departures().all().count(), 0);
     for host in [A1, A2, B1, B2] {

@@ -12,6 +12,9 @@ use lifeboat_protocol::{
 };
 use std::time::Duration;
 
+/// The first byte of the keys of the rules with permits.
+const OWNERSHIP: u8 = 0xf7;
+
 #[test]
 fn every_moment_is_a_good_one_to_restart_everything() {
     for after_ms in (50..9000).step_by(170) {
@@ -36,7 +39,9 @@ fn a_finished_evacuation_leaves_only_its_record_and_outcomes_and_that_it_was_see
     finish(&mut world);
     world.run(Duration::from_secs(2));
     for host in &world.hosts {
-        for (key, value) in &host.journal.entries() {
+        // Ownership records are never forgotten. `Check::Bounded` limits their number.
+        let entries = host.journal.entries();
+        for (key, value) in entries.iter().filter(|(key, _)| key[0] != OWNERSHIP) {
             let (key, _) = journal::read(key, value).expect("readable");
             let kept = matches!(
                 key,

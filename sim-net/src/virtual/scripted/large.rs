@@ -7,7 +7,7 @@ use lifeboat_protocol::{SiteId, command::Command, membership::Liveness, output::
 use super::{
     LIMIT, MIB,
     cluster::{Cluster, Setup},
-    persons_word::{declare_dead, planned},
+    persons_word::{assert_conflict_alarm, assert_runs_only_on, declare_dead, planned},
     shown::{seen, until},
 };
 use crate::r#virtual::Place;
@@ -168,8 +168,8 @@ fn a_copy_is_not_resumed_while_a_third_host_runs_the_vm() {
     world.run(Duration::from_secs(6));
     world.start(to);
     world.run(Duration::from_secs(40));
-    assert_eq!(world.hosts[to].hypervisor.place(vm), Some(Place::Arrived));
-    assert!(!seen(&world, 1).done);
+    assert_runs_only_on(&world, third);
+    assert_conflict_alarm(&world);
 }
 
 #[test]

@@ -48,6 +48,7 @@ mod undisturbed;
 mod unreported;
 mod utilisation;
 mod wan_cut;
+mod without_records;
 
 use cluster::{Cluster, Setup};
 use lifeboat_protocol::output::NoticeKind;

@@ -12,7 +12,7 @@ use lifeboat_protocol::{
     SiteId,
     command::Command,
     message::VmState,
-    output::NoticeKind,
+    output::{Notice, NoticeKind},
     plan::Terms,
     vm::{RunState, Vm},
 };
@@ -37,13 +37,14 @@ fn the_vm(world: &Cluster) -> Vm {
     Vm { state: RunState::Running, ..guests.expect("it is somewhere").vm.clone() }
 }
 
-fn start_cold(world: &mut Cluster, host: usize) {
+/// Boots the VM as a host without the libvirt hook would.
+pub(super) fn start_cold(world: &mut Cluster, host: usize) {
     let vm = the_vm(world);
     world.define(host, &vm, Place::Running);
     world.run(Duration::from_secs(3));
 }
 
-fn end(world: &mut Cluster, host: usize) {
+pub(super) fn end(world: &mut Cluster, host: usize) {
     let vm = world.vms[0];
     world.remove(host, vm);
     world.run(Duration::from_secs(8));
@@ -60,14 +61,17 @@ pub(super) fn declare_dead(world: &mut Cluster, at: usize, dead: usize, whole_si
     refused(world) == before
 }
 
-fn reasons(world: &Cluster, at: usize) -> String {
+pub(super) fn reasons(world: &Cluster, at: usize) -> String {
     let all = listed(world, at).into_iter().flat_map(|(_, one)| one.reasons);
     all.collect::<Vec<_>>().join("; ")
 }
 
 /// The destination's daemon is dead with the VM complete there; which host that is.
 fn given_to_a_silent_host() -> (Cluster, usize) {
-    let mut world = under_way();
+    silence_destination(under_way())
+}
+
+pub(super) fn silence_destination(mut world: Cluster) -> (Cluster, usize) {
     until(&mut world, Place::Switching);
     let to = receiver(&world);
     world.crash(to);
@@ -79,49 +83,28 @@ fn given_to_a_silent_host() -> (Cluster, usize) {
 #[test]
 fn a_vm_started_cold_after_the_word_never_runs_where_it_had_left_for() {
     let (mut world, to) = given_to_a_silent_host();
-    let other = 5 - to;
     assert!(declare_dead(&mut world, 0, to, false));
-    world.run(Duration::from_secs(1));
-    assert!(reasons(&world, 1).contains("[declared-dead]"), "{}", reasons(&world, 1));
-    for host in [0, 1, other] {
-        let (go, stay) = planned(&world, host);
-        assert_eq!((go, stay.len()), (0, 1), "{host}: {stay:?}");
-        assert!(
-            stay[0].iter().all(|reason| reason.contains("[declared-dead]")),
-            "{host}: {stay:?}"
-        );
-    }
-    // The word outlives the daemon that took it.
+    world.run(Duration::from_secs(3));
+    assert_back_at_source(&world);
+    // The takeover outlives the daemon that made it.
     world.crash(0);
     world.start(0);
-    start_cold(&mut world, other);
-    world.run(Duration::from_secs(8));
-    assert!(seen(&world, 1).done, "it runs: {:?}", seen(&world, 1));
+    world.run(Duration::from_secs(3));
+    start_cold(&mut world, 0);
+    world.run(Duration::from_secs(20));
+    assert_runs_only_on(&world, 5 - to);
     world.start(to);
     world.run(Duration::from_secs(40));
-    assert_eq!(world.hosts[to].hypervisor.place(world.vms[0]), Some(Place::Arrived));
-    for host in 0..4 {
-        assert!(!seen(&world, host).done, "{host}: {:?}", seen(&world, host));
-        let why = reasons(&world, host);
-        assert!(why.contains("`virsh destroy` the copy here"), "{host}: {why}");
-        // Whoever resumes it makes it run twice.
-        let runs = format!("{} reports running", world.hosts[other].name);
-        assert!(why.contains(&runs) && !why.contains("resume"), "{host}: {why}");
-    }
-    end(&mut world, to);
-    assert!(world.settled(), "{}", world.describe());
-    assert!(seen(&world, 1).done, "{:?}", seen(&world, 1));
+    assert_runs_only_on(&world, 5 - to);
 }
 
 #[test]
-fn a_copy_that_waits_after_the_word_may_be_resumed_by_hand() {
+fn a_host_that_returns_before_the_takeover_has_ended_resumes_its_copy() {
     let (mut world, to) = given_to_a_silent_host();
     assert!(declare_dead(&mut world, 0, to, false));
     world.start(to);
-    world.run(Duration::from_secs(10));
-    let vm = world.vms[0];
-    world.turn(to, vm, Place::Arrived, Place::Running);
-    world.run(Duration::from_secs(10));
+    world.run(Duration::from_secs(20));
+    assert_runs_only_on(&world, to);
     assert!(world.settled() && seen(&world, 1).done, "{}", world.describe());
     assert_eq!(seen(&world, 1).arrived, 1);
 }
@@ -130,47 +113,61 @@ fn a_copy_that_waits_after_the_word_may_be_resumed_by_hand() {
 fn a_copy_is_not_resumed_while_a_living_host_runs_the_vm() {
     let (mut world, to) = given_to_a_silent_host();
     let other = 5 - to;
+    assert!(!may_start(&world, other), "only a host without the hook lets it start");
     start_cold(&mut world, other);
     world.start(to);
     world.run(Duration::from_secs(40));
-    assert_eq!(world.hosts[to].hypervisor.place(world.vms[0]), Some(Place::Arrived));
-    assert!(!seen(&world, 1).done);
-    let why = reasons(&world, 1);
-    let expect = format!("{} reports running", world.hosts[other].name);
-    assert!(why.contains(&expect), "{why}");
-    end(&mut world, to);
-    world.run(Duration::from_secs(5));
-    assert!(world.settled() && seen(&world, 1).done, "{}", world.describe());
+    assert_runs_only_on(&world, other);
+    assert_conflict_alarm(&world);
 }
 
-fn still_waits(world: &Cluster, at: usize) {
+pub(super) fn still_waits(world: &Cluster, at: usize) {
     let place = world.hosts[at].hypervisor.place(world.vms[0]);
     assert_eq!(place, Some(Place::Arrived), "{}", world.describe());
 }
 
-/// What a third host said holds while its daemon is away, and while all are.
+fn may_start(world: &Cluster, host: usize) -> bool {
+    world.node(host).may_start(world.local(host), world.vms[0])
+}
+
+#[track_caller]
+pub(super) fn assert_runs_only_on(world: &Cluster, host: usize) {
+    let mut places = world.places(world.vms[0]);
+    places.retain(|(_, place)| *place == Place::Running);
+    assert_eq!(places, [(host, Place::Running)], "{}", world.describe());
+}
+
+#[track_caller]
+pub(super) fn assert_conflict_alarm(world: &Cluster) {
+    let alarms = world.notices(NoticeKind::Alarm);
+    assert!(alarms.iter().any(|one| one.text.ends_with("[vm-conflict]")), "{}", world.describe());
+}
+
+/// Only the source may start the VM, and it says so.
+#[track_caller]
+pub(super) fn assert_back_at_source(world: &Cluster) {
+    let advises = |one: &Notice| one.text.contains("this host has the VM again, and it is off");
+    assert!(world.notices_of(0).iter().any(advises), "{}", world.describe());
+    for host in (0..world.hosts.len()).filter(|host| world.hosts[*host].daemon.is_some()) {
+        assert_eq!(may_start(world, host), host == 0, "{host}: {}", world.describe());
+    }
+}
+
+/// What a third host has started holds while its daemon is away, and while all are.
 #[test]
-fn a_daemon_that_restarts_does_not_let_go_of_a_copy_that_is_held() {
+fn a_daemon_that_restarts_does_not_resume_an_overtaken_copy() {
     for all in [false, true] {
         let (mut world, to) = given_to_a_silent_host();
         let other = 5 - to;
         start_cold(&mut world, other);
-        world.start(to);
-        world.run(Duration::from_secs(10));
-        let hosts = if all { vec![0, 1, to, other] } else { vec![other] };
+        let hosts = if all { vec![0, 1, other] } else { vec![other] };
         hosts.iter().for_each(|host| world.crash(*host));
-        world.run(Duration::from_secs(if all { 1 } else { 20 }));
-        still_waits(&world, to);
-        if !all {
-            assert!(!seen(&world, 1).done, "{:?}", seen(&world, 1));
-        }
+        world.start(to);
+        world.run(Duration::from_secs(20));
+        assert_runs_only_on(&world, other);
         hosts.iter().for_each(|host| world.start(*host));
         world.run(Duration::from_secs(30));
-        still_waits(&world, to);
-        assert!(!seen(&world, 1).done, "{:?}", seen(&world, 1));
-        end(&mut world, to);
-        world.run(Duration::from_secs(10));
-        assert!(world.settled() && seen(&world, 1).done, "{}", world.describe());
+        assert_runs_only_on(&world, other);
     }
 }
 
@@ -189,8 +186,8 @@ fn a_source_that_was_away_hears_what_the_others_run_before_it_gives_anything_awa
     world.start(0);
     world.start(to);
     world.run(Duration::from_secs(40));
-    still_waits(&world, to);
-    assert!(!seen(&world, 1).done, "{:?}", seen(&world, 1));
+    assert_runs_only_on(&world, 5 - to);
+    assert_conflict_alarm(&world);
 }
 
 /// That it arrived is known by how it went on, which its last destination tells where the host between
@@ -223,36 +220,32 @@ fn the_word_is_not_taken_for_a_copy_of_what_a_third_host_runs() {
     let (mut world, to) = given_to_a_silent_host();
     let other = 5 - to;
     start_cold(&mut world, other);
-    world.start(to);
-    world.run(Duration::from_secs(10));
     world.kill_host(0);
-    world.run(Duration::from_secs(6));
-    assert!(!declare_dead(&mut world, to, 0, false));
+    world.start(to);
+    world.run(Duration::from_secs(20));
+    declare_dead(&mut world, to, 0, false);
     world.crash(other);
     world.run(Duration::from_secs(20));
-    still_waits(&world, to);
+    assert_runs_only_on(&world, other);
 }
 
-/// It is itself moved on, into the safe site: at its switchover it is as certain as before.
 #[test]
-fn a_vm_that_moves_on_still_holds_its_older_copy() {
+fn a_vm_that_moves_on_does_not_run_from_its_older_copy() {
     let (mut world, to) = given_to_a_silent_host();
     start_cold(&mut world, 1);
     world.start(to);
     world.run(Duration::from_secs(60));
-    still_waits(&world, to);
-    let other = 5 - to;
-    let vm = world.vms[0];
-    assert_eq!(world.hosts[other].hypervisor.place(vm), Some(Place::Running));
+    assert_runs_only_on(&world, 5 - to);
 }
 
 #[test]
 fn a_vm_that_is_started_on_its_source_is_not_given_away_any_more() {
     let (mut world, to) = given_to_a_silent_host();
+    assert!(!may_start(&world, 0), "only a host without the hook lets it start");
     start_cold(&mut world, 0);
     world.start(to);
     world.run(Duration::from_secs(40));
-    still_waits(&world, to);
+    assert_runs_only_on(&world, 5 - to);
     let alarms = world.notices(NoticeKind::Alarm);
     assert!(alarms.iter().any(|one| one.text.contains("was started here")), "{alarms:?}");
 }
@@ -265,7 +258,10 @@ fn a_vm_that_runs_nowhere_is_not_forgotten_with_its_source() {
     world.kill_host(0);
     world.run(Duration::from_secs(10));
     for host in [1, 5 - to] {
-        assert!(!seen(&world, host).done, "{host}: {:?}", seen(&world, host));
+        let view = seen(&world, host);
+        let [missing] = &view.gone[..] else { panic!("{host}: {view:?}") };
+        // Commands fail for a missing VM only if a host that could have it is unreachable.
+        assert!(view.arrived == 0 && !missing.unheard.is_empty(), "{host}: {view:?}");
     }
 }
 
@@ -357,7 +353,7 @@ fn what_was_left_of_a_vm_that_runs_elsewhere_does_not_move() {
     let all = listed(&world, 2);
     let (_, left) = all.iter().find(|(at, _)| *at == world.hosts[1].name).expect("it is listed");
     assert_eq!(left.state, VmState::Resting);
-    assert!(left.reasons.join("").contains("[stale-definition]"), "{:?}", left.reasons);
+    assert!(left.reasons.join("").contains("[vm-fenced]"), "{:?}", left.reasons);
 }
 
 #[test]
@@ -407,7 +403,7 @@ fn what_a_destination_has_left_over_is_named_as_the_reason() {
 }
 
 #[test]
-fn what_runs_by_a_persons_word_counts_as_arrived() {
+fn what_runs_by_a_persons_word_counts_as_recovered() {
     let mut world = under_way();
     until(&mut world, Place::Switching);
     let to = receiver(&world);
@@ -418,7 +414,8 @@ fn what_runs_by_a_persons_word_counts_as_arrived() {
     assert_eq!(world.hosts[to].hypervisor.place(world.vms[0]), Some(Place::Running));
     for host in 1..4 {
         let view = seen(&world, host);
-        assert_eq!((view.arrived, view.unknown), (1, 0), "{host}: {view:?}");
+        let recovered = world.node(host).recoveries().count();
+        assert_eq!((view.arrived, view.unknown, recovered), (0, 0, 1), "{host}: {view:?}");
     }
 }
 

@@ -14,14 +14,11 @@ use std::time::Duration;
 
 /// A world with one VM that outruns every move, and whose policy allows post-copy alone.
 fn evacuated() -> Cluster {
-    let mut world = Cluster::unstarted(&Setup::new(2, 2));
-    world.has_gates = true;
-    (0..4).for_each(|host| world.start(host));
+    let mut world = Cluster::new(&Setup::new(2, 2));
     let vm = world.add_vm(0, 900 * MIB, 300_000_000);
     let policy = &mut world.hosts[0].hypervisor.guests.get_mut(&vm).expect("added").vm.policy;
     (policy.auto_converge, policy.post_copy) = (false, true);
     world.run(Duration::from_secs(10));
-    assert!(world.node(0).has_permits());
     world.evacuate(0);
     world
 }

@@ -265,7 +265,11 @@ fn a_vm_that_cannot_boot_after_the_handover_runs_at_its_source_again() {
         fault(&mut world, to);
         let crashed = Vec::from_iter((0..4).filter(|host| world.hosts[*host].daemon.is_none()));
         crashed.iter().for_each(|host| world.start(*host));
-        world.run_until(seconds(30), "it boots", |world| is(world, vm, 0, Place::Running));
+        // A daemon that restarts while it still has the permit cannot know that the guest has not run. It keeps the VM.
+        let may_stay = crashed.contains(&to) && wait_ms < 900;
+        world.run_until(seconds(30), "it boots", |world| {
+            is(world, vm, 0, Place::Running) || may_stay && is(world, vm, to, Place::Running)
+        });
         if crashed.is_empty() {
             let failed = Vec::from_iter(world.node(0).failed_restarts(id));
             assert_eq!(

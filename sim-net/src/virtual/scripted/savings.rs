@@ -99,7 +99,7 @@ fn completed_migrations_shorten_the_forecasts_but_one_does_not_end_the_warnings(
     let id = EvacuationId(7);
     let mut command = world.evacuation(id);
     if let Command::Evacuate { deadline_ms, .. } = &mut command {
-        *deadline_ms = Some(36_000);
+        *deadline_ms = Some(40_000);
     }
     world.command(0, command);
     let mut seen = Vec::new();

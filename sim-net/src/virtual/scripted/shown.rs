@@ -28,7 +28,11 @@ pub(super) fn under_way() -> Cluster {
 
 /// The same with so many bytes.
 fn under_way_with(memory: u64) -> Cluster {
-    let mut world = Cluster::new(&Setup::new(2, 2));
+    under_way_in(&Setup::new(2, 2), memory)
+}
+
+pub(super) fn under_way_in(setup: &Setup, memory: u64) -> Cluster {
+    let mut world = Cluster::new(setup);
     world.add_vm(0, memory, 8_000_000);
     world.run(Duration::from_secs(10));
     world.evacuate(2);
@@ -521,10 +525,10 @@ fn a_copy_that_its_host_lost_is_not_said_to_arrive() {
     world.remove(to, vm);
     world.start(to);
     world.run(Duration::from_secs(5));
-    let there = listed(&world, 1).into_iter().find(|(at, _)| *at == world.hosts[to].name);
-    let (_, one) = there.expect("it is looked for there");
-    assert_eq!(one.state, VmState::Unknown);
-    assert!(one.reasons.join(" ").contains("[copy-lost]"), "{:?}", one.reasons);
+    assert_eq!(seen(&world, 1).arrived, 0);
+    let alarms = world.notices(NoticeKind::Alarm);
+    assert!(alarms.iter().any(|one| one.text.ends_with("[copy-lost]")), "{}", world.describe());
+    super::persons_word::assert_back_at_source(&world);
 }
 
 #[test]

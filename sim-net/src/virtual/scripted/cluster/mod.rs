@@ -31,6 +31,7 @@ use crate::{
         Place, World,
         checks::{Check, Violation},
         event::{Event, Story},
+        scenario::Spec,
     },
 };
 
@@ -76,7 +77,10 @@ impl Cluster {
 
     /// A cluster in which no daemon runs yet.
     pub(super) fn unstarted(setup: &Setup) -> Self {
-        let mut world = World::new(&setup.scenario()).expect("a valid scenario");
+        let spec = Spec { permits: setup.permits, ..setup.scenario().into() };
+        let mut world = World::from_spec(&spec).expect("a valid scenario");
+        // The test is the operator.
+        world.operator.follows_advice = false;
         world.recorded = Some(Vec::new());
         Self {
             sources: setup.sources,
@@ -169,9 +173,18 @@ impl Cluster {
         }
     }
 
+    /// A daemon that has yet to convert would migrate by the rules of release 0.2.0.
+    fn assert_mode(&self, host: usize) {
+        let one = &self.hosts[host];
+        if let Some(node) = &one.daemon {
+            assert_eq!(node.has_permits(), self.has_gates, "whether {} has permits", one.name);
+        }
+    }
+
     fn record(&mut self, host: usize, output: Output) {
         match output {
             Output::Broadcast(_) => panic!("nothing is broadcast"),
+            Output::OpenMove { .. } | Output::BeginMove { .. } => self.assert_mode(host),
             Output::Restore { vm } => {
                 assert_eq!(self.hosts[host].hypervisor.place(vm), Some(Place::ShutOff));
                 self.restored.push(vm);

@@ -39,6 +39,8 @@ pub(crate) struct Setup {
     pub(crate) drift_ppm: u64,
     /// Whether third hosts relay messages around a cut.
     pub(crate) relay: bool,
+    /// Whether the daemons keep permits. Only the tests in `without_records` turn it off.
+    pub(crate) permits: bool,
 }
 
 impl Setup {
@@ -56,6 +58,7 @@ impl Setup {
             jitter: 0,
             drift_ppm: 0,
             relay: false,
+            permits: true,
         }
     }
 
