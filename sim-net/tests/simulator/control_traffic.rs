@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use lifeboat_sim_net::r#virtual::{World, scenario::parse};
+use lifeboat_sim_net::r#virtual::{World, scenario::parse_spec};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -23,7 +23,7 @@ fn cluster(hosts: usize, capacity: &str) -> World {
         writeln!(text, "[[vm]]\nname = \"vm{number}\"\nhost = \"a{host}\"\nmemory = \"16MiB\"")
             .unwrap();
     }
-    World::new(&parse(&text).unwrap()).unwrap()
+    World::from_spec(&parse_spec(&text).unwrap().with_permits()).unwrap()
 }
 
 /// The figures are what real daemons sent by request-response in one direction of a shaped link, from 45 to 55 s after their start.

@@ -16,7 +16,7 @@ const OPERATOR: &str = r#"operator = { declares_dead_after = "10s" }"#;
 
 /// Runs the cluster with more lines. Returns how it ended, and the copies of the VM on hosts with power.
 fn run(lines: &[&str]) -> (World, Ended, Vec<(usize, Place)>) {
-    let spec = parse_spec(&format!("{CLUSTER}{}", lines.join("\n"))).unwrap();
+    let spec = parse_spec(&format!("{CLUSTER}{}", lines.join("\n"))).unwrap().with_permits();
     let mut world = World::from_spec(&spec).unwrap();
     let ended = world.run();
     let places = world.places(VmId(1_u128.to_be_bytes()));

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use lifeboat_sim_net::r#virtual::{
     World,
     report::Report,
-    scenario::{self, Scenario},
+    scenario::{self, Scenario, Spec},
 };
 
 fn run(name: &str, seed: u64) -> Report {
@@ -16,7 +16,8 @@ fn run(name: &str, seed: u64) -> Report {
 }
 
 fn report(scenario: &Scenario) -> Report {
-    let mut world = World::new(scenario).expect("a good scenario");
+    let spec = Spec::from(scenario.clone()).with_permits();
+    let mut world = World::from_spec(&spec).expect("a good scenario");
     let ended = world.run();
     world.report(&ended)
 }

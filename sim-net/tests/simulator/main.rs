@@ -10,3 +10,4 @@ mod post_copy;
 mod regressions;
 mod shut_off;
 mod verify;
+mod without_records;

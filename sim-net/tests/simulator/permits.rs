@@ -3,8 +3,7 @@
 use lifeboat_sim_net::r#virtual::sweep::{draw_spec, run_spec};
 
 fn passes(seed: u64) {
-    let mut spec = draw_spec(seed);
-    spec.permits = true;
+    let spec = draw_spec(seed).with_permits();
     assert_eq!(run_spec(&spec).unwrap().failure, None, "seed {seed}");
 }
 
@@ -31,9 +30,4 @@ fn a_shut_off_vm_goes_back_to_its_source() {
 #[test]
 fn the_advised_takeover_ends_a_handover_that_began_before_the_conversion() {
     [190_687, 190_855, 191_167].into_iter().for_each(passes);
-}
-
-#[test]
-fn the_first_scenarios_pass() {
-    (1..30).for_each(passes);
 }

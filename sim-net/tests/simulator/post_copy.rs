@@ -19,7 +19,8 @@ evacuation = [{ from = ["a"], to = ["b"], initiator = "a1" }]
 "#;
 
 fn world(text: &str) -> World {
-    World::from_spec(&parse_spec(text).unwrap_or_else(|error| panic!("{error}"))).unwrap()
+    let spec = parse_spec(text).unwrap_or_else(|error| panic!("{error}"));
+    World::from_spec(&spec.with_permits()).unwrap()
 }
 
 /// Runs with more keys.

@@ -1,6 +1,6 @@
 //! The disk of a shut-off VM crosses the link, and the VM arrives whatever breaks on its way, and whenever.
 
-use lifeboat_sim_net::r#virtual::{World, scenario, sweep};
+use lifeboat_sim_net::r#virtual::{World, scenario};
 
 /// Its disk takes the link two seconds; its destination has no memory for it.
 const WORLD: &str = r#"
@@ -12,11 +12,11 @@ evacuation = [{ from = ["a"], to = ["b"], at = "6s", initiator = "a1" }]
 
 /// Runs it with more lines, in which no check objects and the VM arrives. Returns the bytes that were sent.
 fn sent(more: &str) -> f64 {
-    let scenario = scenario::parse(&format!("{WORLD}{more}")).unwrap();
-    assert_eq!(sweep::run(&scenario).unwrap().failure, None, "{more}");
-    let mut world = World::new(&scenario).unwrap();
+    let spec = scenario::parse_spec(&format!("{WORLD}{more}")).unwrap().with_permits();
+    let mut world = World::from_spec(&spec).unwrap();
     let ended = world.run();
     let report = world.report(&ended);
+    assert_eq!(report.violation, None, "{more}");
     assert_eq!(report.arrived, 1, "{more}");
     report.bytes_sent
 }

@@ -12,6 +12,9 @@ use serde::Deserialize;
 pub(crate) struct SeedList {
     first: u64,
     last: u64,
+    /// As `sweep --permits`.
+    #[serde(default)]
+    pub(crate) permits: bool,
     #[serde(default)]
     known: Vec<Known>,
 }

@@ -37,12 +37,13 @@ pub(crate) fn verify(options: &Options) -> anyhow::Result<ExitCode> {
     let wanted = if options.known { list.known_count() } else { list.seeds().count() };
     let threads = options.threads.or(thread::available_parallelism().ok()).map_or(1, Into::into);
 
+    let flag = if list.permits { " --permits" } else { "" };
     let (mut ran, mut unexpected) = (0, 0);
-    run_all(list.seeds().take(wanted), threads.min(wanted), |seed, failure| {
+    run_all(list.seeds().take(wanted), list.permits, threads.min(wanted), |seed, failure| {
         ran += 1;
         if let Err(mismatch) = list.compare(seed, failure.as_ref()) {
             unexpected += 1;
-            println!("FAILED: seed {seed} {mismatch}\n  lifeboat-sim replay --seed {seed}");
+            println!("FAILED: seed {seed} {mismatch}\n  lifeboat-sim replay --seed {seed}{flag}");
         } else if failure.is_some() {
             println!("seed {seed} fails as listed");
         }
@@ -56,6 +57,7 @@ pub(crate) fn verify(options: &Options) -> anyhow::Result<ExitCode> {
 
 fn run_all(
     seeds: impl Iterator<Item = u64> + Send,
+    permits: bool,
     threads: usize,
     mut finished: impl FnMut(u64, Option<Failure>),
 ) {
@@ -66,7 +68,9 @@ fn run_all(
         for sender in vec![sender; threads] {
             scope.spawn(move || {
                 while let Some(seed) = next() {
-                    let failure = run_drawn(seed, &draw_spec(seed)).failure;
+                    let mut spec = draw_spec(seed);
+                    spec.permits = permits;
+                    let failure = run_drawn(seed, &spec).failure;
                     sender.send((seed, failure)).expect("the receiver outlives the workers");
                 }
             });

@@ -65,6 +65,12 @@ impl From<Scenario> for Spec {
 }
 
 impl Spec {
+    /// The same scenario with daemons that keep permits, as hosts with libvirt do.
+    #[must_use]
+    pub fn with_permits(self) -> Self {
+        Self { permits: true, ..self }
+    }
+
     /// Decodes a file without checking it. `#[serde(flatten)]` would lose error positions and accept unknown keys.
     pub(super) fn decode(text: &str) -> Result<Self, toml::de::Error> {
         let mut table = DeTable::parse(text)?;
