@@ -215,12 +215,24 @@ fn planted_commit_of_a_former_life_believed() {
     seen(&report, "never two running");
 }
 
-#[test]
-fn a_vm_has_one_owner_on_three_sites() {
-    for name in ownership::names() {
-        let report = searched(name);
+fn ownership_models_hold(prefix: &str) {
+    let reports =
+        Vec::from_iter(ownership::names().filter(|it| it.starts_with(prefix)).map(searched));
+    assert_eq!(reports.len(), 16);
+    for report in reports {
         assert!(report.holds(), "{report}");
     }
+}
+
+#[test]
+fn a_vm_has_one_owner_on_three_sites() {
+    ownership_models_hold("permits-");
+}
+
+#[test]
+#[ignore = "only until a cluster has converted; tests/run --full runs it"]
+fn a_vm_has_one_owner_under_the_rules_of_0_2_0() {
+    ownership_models_hold("ownership-");
 }
 
 #[test]

@@ -13,27 +13,33 @@ use super::{
 };
 use crate::model::{NoSuchModel, Report, Size, handover::mark, search};
 
-/// The names of the ownership models.
+/// The names of the ownership models: `ownership-*` has the rules of release 0.2.0, and `permits-*` has permits.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    SCRIPTS.iter().map(|script| script.name)
+    SCRIPTS.iter().map(|it| it.name).chain(SCRIPTS.iter().map(|it| it.strict_name))
 }
 
 /// Searches one of them, with or without an injected bug.
 ///
 /// # Errors
-/// [`NoSuchModel`] unless it is one of [`names`].
+/// [`NoSuchModel`] unless it is one of [`names`]. Only `ownership-*` models have a form with an injected bug.
 pub fn run(
     name: &str,
     size: Size,
     planted: Option<Planted>,
     threads: usize,
 ) -> Result<Report, NoSuchModel> {
-    let script = SCRIPTS.iter().find(|script| script.name == name).ok_or(NoSuchModel)?;
-    Ok(search(name, Ownership { script, size, planted }, threads))
+    let script = SCRIPTS.iter().find(|it| [it.name, it.strict_name].contains(&name));
+    let script = script.ok_or(NoSuchModel)?;
+    let is_strict = name == script.strict_name;
+    if is_strict && planted.is_some() {
+        return Err(NoSuchModel);
+    }
+    Ok(search(name, Ownership { script, is_strict, size, planted }, threads))
 }
 
 struct Ownership {
     script: &'static Script,
+    is_strict: bool,
     size: Size,
     planted: Option<Planted>,
 }
@@ -73,7 +79,11 @@ impl Model for Ownership {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        vec![State::new(World::new(self.script.setup, self.planted), 0)]
+        let world = match self.is_strict {
+            true => World::strict_for_script(self.script.setup),
+            false => World::new(self.script.setup, self.planted),
+        };
+        vec![State::new(world, 0)]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
@@ -83,6 +93,9 @@ impl Model for Ownership {
             None if state.chosen > self.script.choices.len() => return,
             None => (Timing::AtRest, &[Action::Heal][..]),
         };
+        // Only in the strict world does `virsh migrate` have steps. The next choice can come between any two.
+        let has_virsh = state.world.names().any(|host| state.world.is_moved_by_virsh(host));
+        let timing = if has_virsh && timing == Timing::AtOnce { Timing::AnyStep } else { timing };
         match (timing, self.size) {
             _ if timing == Timing::AtOnce || state.world.is_at_rest() => actions.extend(choice),
             (Timing::Later, Size::Small) | (Timing::AtRest, Size::Small | Size::Ci) => {
@@ -94,7 +107,8 @@ impl Model for Ownership {
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut world = state.world.clone();
-        if !world.apply(action) {
+        let apply = if self.is_strict { World::apply_strictly } else { World::apply };
+        if !apply(&mut world, action) {
             world = state.world.clone();
         }
         let is_choice = !matches!(action, Action::Step | Action::Settle);
@@ -108,7 +122,7 @@ impl Model for Ownership {
                 Property::always($rule.text(), |_, state: &State| state.keeps($rule))
             };
         }
-        vec![
+        let mut properties = vec![
             always!(Rule::OneInstance),
             always!(Rule::WritesKept),
             always!(Rule::NothingStopped),
@@ -120,6 +134,11 @@ impl Model for Ownership {
                 let mut wanted = model.script.reaches.iter().chain(&[Mark::Healed]);
                 wanted.all(|mark| state.world.audit.marks().contains(mark))
             }),
-        ]
+        ];
+        if self.is_strict {
+            properties
+                .extend([always!(Rule::NoOutdatedStart), always!(Rule::FollowsSpecification)]);
+        }
+        properties
     }
 }

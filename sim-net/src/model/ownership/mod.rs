@@ -2,8 +2,8 @@
 //! commands.
 //!
 //! [`run`] searches short sequences exhaustively, with a fault between any two steps. [`walk()`] follows a long random
-//! one. Both check every [`Rule`] of release 0.2.0. [`strict_walk()`] checks the rules with permits, and
-//! [`lease_walk()`] adds unattended failover.
+//! one. Both check every [`Rule`] of release 0.2.0. The `permits-*` models of [`run`] and [`strict_walk()`] check the
+//! rules with permits, and [`lease_walk()`] adds unattended failover.
 
 mod actions;
 mod checks;

@@ -21,7 +21,10 @@ pub(super) enum Timing {
 
 #[derive(Debug)]
 pub(super) struct Script {
+    /// Its model under the rules of release 0.2.0.
     pub(super) name: &'static str,
+    /// Its model under the rules with permits.
+    pub(super) strict_name: &'static str,
     pub(super) setup: Setup,
     /// One action of each, in this order. One that is refused changes nothing.
     pub(super) choices: &'static [(Timing, &'static [Action])],
@@ -42,6 +45,7 @@ const LOST_DURING_HANDOVER: &[(Timing, &[Action])] = &[
 pub(super) const SCRIPTS: &[Script] = &[
     Script {
         name: "ownership-recovery",
+        strict_name: "permits-recovery",
         setup: TWO_REPLICAS,
         choices: &[
             (AtOnce, &[PowerCut(A1)]),
@@ -53,6 +57,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "ownership-failed-recovery",
+        strict_name: "permits-failed-recovery",
         setup: ONE_REPLICA,
         choices: &[
             (
@@ -72,6 +77,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "ownership-two-recoveries",
+        strict_name: "permits-two-recoveries",
         setup: TWO_REPLICAS,
         choices: &[
             (AtOnce, &[PowerCut(A1)]),
@@ -84,18 +90,21 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "ownership-handover",
+        strict_name: "permits-handover",
         setup: TWO_REPLICAS,
         choices: LOST_DURING_HANDOVER,
         reaches: &[Mark::Migrated, Mark::Recovered],
     },
     Script {
         name: "ownership-handover-shared",
+        strict_name: "permits-handover-shared",
         setup: Setup { shares_disks: true, ..TWO_REPLICAS },
         choices: LOST_DURING_HANDOVER,
         reaches: &[Mark::Migrated, Mark::Recovered],
     },
     Script {
         name: "ownership-handover-two-faults",
+        strict_name: "permits-handover-two-faults",
         setup: TWO_REPLICAS,
         choices: &[
             (AtOnce, &[Evacuate(B1)]),
@@ -108,6 +117,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "ownership-restart",
+        strict_name: "permits-restart",
         setup: TWO_REPLICAS,
         choices: &[
             (AtOnce, &[Restart(B1)]),
@@ -129,6 +139,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "ownership-wrong-confirmation",
+        strict_name: "permits-wrong-confirmation",
         setup: ONE_REPLICA,
         choices: &[
             (AtOnce, &[Isolate(A1)]),
@@ -141,6 +152,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "ownership-unfence",
+        strict_name: "permits-unfence",
         setup: ONE_REPLICA,
         choices: &[
             (AtOnce, &[PowerCut(A1)]),
@@ -155,6 +167,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "ownership-membership",
+        strict_name: "permits-membership",
         setup: ONE_REPLICA,
         choices: &[
             (AtOnce, &[PowerCut(A1)]),
@@ -166,6 +179,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "ownership-virsh",
+        strict_name: "permits-virsh",
         setup: Setup { hosts: 4, ..ONE_REPLICA },
         choices: &[
             (
@@ -184,6 +198,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "ownership-replay",
+        strict_name: "permits-replay",
         setup: Setup { hosts: 4, shares_disks: true, ..ONE_REPLICA },
         choices: &[
             (AtOnce, &[Isolate(B1)]),
@@ -196,6 +211,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "ownership-unreadable",
+        strict_name: "permits-unreadable",
         setup: ONE_REPLICA,
         choices: &[
             (AtOnce, &[PowerCut(A1)]),
@@ -208,6 +224,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "ownership-unprotected",
+        strict_name: "permits-unprotected",
         setup: Setup { standbys: 0, ..ONE_REPLICA },
         choices: &[
             (AtOnce, &[Evacuate(B1)]),
@@ -219,6 +236,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "ownership-both-ends-lost",
+        strict_name: "permits-both-ends-lost",
         setup: Setup { standbys: 0, ..ONE_REPLICA },
         choices: &[
             (AtOnce, &[Evacuate(B1)]),
@@ -229,6 +247,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "ownership-virsh-back",
+        strict_name: "permits-virsh-back",
         setup: ONE_REPLICA,
         choices: &[
             (AtOnce, &[Evacuate(B1)]),

@@ -14,6 +14,7 @@ mod leases;
 mod members;
 mod rolling;
 mod runbook;
+mod scripted;
 mod spec;
 #[cfg(test)]
 mod tests;
