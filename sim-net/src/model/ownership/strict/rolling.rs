@@ -111,12 +111,13 @@ impl World {
         }
     }
 
-    /// The same for a migration and `Take`, if it has brought the newest disk.
+    /// The same for a migration and `Take`, if its guest runs on the newest disk.
     pub(super) fn note_released_arrival(&mut self, host: Name) {
         if self.is_unconverted(host)
             && self[host]
                 .view()
                 .is_some_and(|it| it.owners == [(host.text().into(), Cause::Migrated)])
+            && self[host].runs()
             && self.strict.as_ref().is_some_and(|it| it.newest.is_subset(&self[host].disk))
         {
             self.rules().spec.last = Some(host);
