@@ -226,8 +226,10 @@ impl World {
             !self.is_in_use(it) && (!self[it].has_power || self[it].recovering.is_none())
         });
         let is_true = is_true && !self.silent_for(host).any(|it| self.could_act_unattended(it));
+        // Only the specification judges a false confirmation, and it does not see the released rules.
+        let may_lie = self.options().is_careless && !self.is_left_behind(host);
         let may_take_over = self[host].asks(|node| node.has_permits()) || self.is_left_behind(host);
-        may_take_over && (is_true || self.options().is_careless)
+        may_take_over && (is_true || may_lie)
     }
 
     /// Gives a command again with `--not-held` if it asks for that. An honest operator first makes that true.
