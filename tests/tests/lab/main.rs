@@ -41,7 +41,8 @@ fn main() -> ExitCode {
     let outcome = match env::var("LIFEBOAT_LAB").as_deref() {
         Ok("1") => {
             let words = env::args().skip(1).filter(|word| !word.starts_with('-'));
-            run(&words.collect::<Vec<_>>(), env::args().any(|word| word == "--full"))
+            let full = env::args().any(|word| word == "--full");
+            part().and_then(|part| run(&words.collect::<Vec<_>>(), full, part))
         }
         Ok("bench") => bench::run(env::args().skip(1)),
         _ => {
@@ -58,12 +59,22 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(wanted: &[String], full: bool) -> anyhow::Result<()> {
+/// The K and N of `--part=K/N`, which selects every Nth scenario from the Kth on.
+fn part() -> anyhow::Result<(usize, usize)> {
+    let option = env::args().find_map(|word| Some(word.strip_prefix("--part=")?.to_owned()));
+    let Some(option) = option else { return Ok((1, 1)) };
+    match option.split_once('/').map(|(first, step)| (first.parse(), step.parse())) {
+        Some((Ok(first), Ok(step))) if (1..=step).contains(&first) => Ok((first, step)),
+        _ => anyhow::bail!("--part={option} is not K/N, with K from 1 to N"),
+    }
+}
+
+fn run(wanted: &[String], full: bool, (first, step): (usize, usize)) -> anyhow::Result<()> {
     let choose = |all: &[(&'static str, Scenario)], by_default: bool| -> Vec<_> {
         let named =
             |name: &str| wanted.iter().any(|beginning| name.starts_with(beginning.as_str()));
         let chosen = |name: &str| if wanted.is_empty() { by_default } else { named(name) };
-        all.iter().copied().filter(|(name, _)| chosen(name)).collect()
+        all.iter().copied().filter(|(name, _)| chosen(name)).skip(first - 1).step_by(step).collect()
     };
     let (shared, copied) = (choose(scenarios::ALL, true), choose(scenarios::COPIED, full));
     anyhow::ensure!(shared.len() + copied.len() > 0, "no scenario's name starts with {wanted:?}");

@@ -1,0 +1,1 @@
+"""The program behind tests/run. See docs/internals/testing.md."""

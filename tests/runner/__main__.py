@@ -1,0 +1,150 @@
+"""Runs the project's tests, and installs the Debian packages that they need. See docs/internals/testing.md.
+
+Without arguments it runs what CI runs: the groups quick and always, and the slice that tests/schedule/counter selects.
+That needs root on Debian 12 or 13.
+
+Exit: 0 all passed, 1 something failed, 2 wrong usage or a missing tool.
+"""
+
+from __future__ import annotations
+
+import argparse
+import datetime
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+from . import catalog
+from .pool import Pool
+from .process import Verdict
+from .project import Project
+from .run import Run
+from .schedule import FIXED, Invalid, Schedule, passed_text, read_passed, slice_of
+from .step import Kind
+
+ROOT = Path(__file__).resolve().parents[2]
+STEPS, COUNTER, PASSED = (ROOT / "tests/schedule" / name for name in ["steps", "counter", "passed"])
+PROCESSORS = len(os.sched_getaffinity(0))
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser("tests/run", description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("names", nargs="*", default=[], metavar="NAME", help="runs only these steps and groups")
+    mode.add_argument("--quick", action="store_true", help="runs the group quick, without libvirt or root")
+    mode.add_argument("--full", action="store_true", help="runs every step, which takes many hours")
+    mode.add_argument("--list", action="store_true", help="prints the groups with their costs and steps")
+    mode.add_argument("--check", action="store_true", help="checks the schedule against its budgets")
+    parser.add_argument("--record", action="store_true", help="writes the measured costs into the schedule")
+    parser.add_argument(
+        "--load",
+        type=float,
+        default=0.6 * PROCESSORS,
+        metavar="PROCESSORS",
+        help="how many processors the steps with time limits may keep busy (default: %(default).1f)",
+    )
+    return parser.parse_args()
+
+
+def print_groups(schedule: Schedule) -> None:
+    passed = read_passed(PASSED.read_text())
+    for group in schedule.groups():
+        steps = [step for step in schedule.select([group]) if step.name in schedule.members(group)]
+        last = f", last passed on {passed[group][0]} at {passed[group][1]}" if group in passed else ""
+        print(f"{group}: {schedule.cost_s(steps)} processor seconds{last}")
+        print(*(f"    {step.name}" for step in steps), sep="\n")
+
+
+def oldest_long_group(project: Project, schedule: Schedule) -> str:
+    passed = read_passed(PASSED.read_text())
+    groups = [group for group in schedule.groups() if group.startswith("long-")]
+    group = min(groups, key=lambda it: passed.get(it, ("", "")))
+    if group not in passed:
+        return f"The group {group} has never passed. Run it with: tests/run {group}"
+    date, revision = passed[group]
+    commits = project.commits_since(revision)
+    age = "" if commits is None else f", {commits} commits ago"
+    return f"The oldest long group last passed on {date} at {revision}{age}. Run it with: tests/run {group}"
+
+
+def record_passes(schedule: Schedule, run: Run, groups: list[str], revision: str | None) -> list[str]:
+    """Returns what to tell the user."""
+    passed_steps = {result.step.name for result in run.results if result.verdict is Verdict.PASSED}
+    groups = [it for it in groups if it.startswith(("slice-", "long-")) and passed_steps >= set(schedule.members(it))]
+    if not groups:
+        return []
+    if not revision:
+        return [f"The pass of {', '.join(groups)} is not recorded, because the files differed from the last commit."]
+    today = datetime.date.today().isoformat()
+    PASSED.write_text(passed_text(read_passed(PASSED.read_text()) | dict.fromkeys(groups, (today, revision))))
+    return [f"Recorded the pass of {', '.join(groups)}. Commit tests/schedule/passed."]
+
+
+def record_costs(project: Project, run: Run, was_cold: bool) -> None:
+    # Read again, so that edits made during the run stay.
+    schedule = Schedule(STEPS.read_text(), catalog.steps(project))
+    for result in run.results:
+        # A build that finds earlier work says nothing about its cost in CI.
+        if result.verdict is Verdict.PASSED and (was_cold or result.step.kind is not Kind.BUILD):
+            schedule.record(result.step.name, round(result.processor_s), round(result.elapsed_s))
+    STEPS.write_text(schedule.text())
+
+
+def run_steps(project: Project, schedule: Schedule, options: argparse.Namespace) -> bool:
+    notes = []
+    if options.quick:
+        names = ["quick"]
+    elif options.full:
+        names = schedule.groups()
+    elif options.names:
+        names = options.names
+    else:
+        names = [*FIXED, slice_of(COUNTER.read_text())]
+        notes = [f"This run had {names[-1]}. Each submission must raise tests/schedule/counter by one."]
+        notes.append(oldest_long_group(project, schedule))
+    steps = schedule.select(names)
+    if os.geteuid() != 0 and any(step.name == "install" for step in steps):
+        raise Invalid("these steps install packages and start guests; run them as root, or use --quick")
+
+    revision, was_cold = project.revision(), not (project.target / "release").exists()
+    run = Run(ROOT, project.environment(), project.target / "steps")
+    if not options.record:
+        subprocess.run([ROOT / "tests/dependency-cache", "restore"], check=True)
+    print(f"Running {len(steps)} steps. Their output is in {project.target / 'steps'}.", flush=True)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        run.execute(Pool(steps, schedule.entry, PROCESSORS, options.load))
+    except KeyboardInterrupt:
+        notes.append("The run was interrupted.")
+    if options.record:
+        record_costs(project, run, was_cold)
+    if options.full or options.names:
+        notes += record_passes(schedule, run, names, revision if revision == project.revision() else None)
+    return run.summarise(steps, notes)
+
+
+def main() -> bool:
+    options = parse_arguments()
+    for tool in ["cargo", "cc", "jq"] if options.quick else ["cargo"]:
+        if not shutil.which(tool):
+            raise Invalid(f"{tool} is missing; install it")
+    project = Project.read(ROOT, has_libvirt=not options.quick)
+    schedule = Schedule(STEPS.read_text(), catalog.steps(project))
+    if options.list:
+        print_groups(schedule)
+        return True
+    if options.check:
+        for fault in schedule.faults():
+            print(f"FAILED: tests/schedule/steps: {fault}")
+        return not schedule.faults()
+    return run_steps(project, schedule, options)
+
+
+try:
+    sys.exit(0 if main() else 1)
+except (Invalid, subprocess.CalledProcessError) as error:
+    print(f"tests/run: {error}", file=sys.stderr)
+    sys.exit(2)
