@@ -268,6 +268,8 @@ catalogue! {
     WatchdogUnavailable = "watchdog-unavailable",
     /// A fence agent does not work.
     FenceFailed = "fence-failed",
+    /// The daemon or the lease guard has crashed recently, and was restarted.
+    ProcessCrashed = "process-crashed",
 }
 
 impl Code {

@@ -196,9 +196,16 @@ async fn lost_points(
         .terms
         .as_ref()
         .filter(|it| it.retention != terms.retention && it.host == terms.host)?;
-    reports.get(&terms.host)?;
-    let all: Vec<PointInfo> =
-        points::ask(client, &terms.host, PointRequest::List { vm: vm.id }).await.ok()?;
+    let all: Option<Vec<PointInfo>> = match reports.contains_key(&terms.host) {
+        true => points::ask(client, &terms.host, PointRequest::List { vm: vm.id }).await.ok(),
+        false => None,
+    };
+    let Some(all) = all else {
+        let (name, host) = (legible::name(&vm.name), &terms.host);
+        return Some(format!(
+            "{name}: the new retention may delete earlier recovery points; {host} did not list them"
+        ));
+    };
     let (_, earlier) = all.split_last()?;
     let chosen = terms.retention.select(&earlier.iter().map(|it| it.time_ms).collect());
     let mut space = terms.retention.space_bytes.unwrap_or(u64::MAX);

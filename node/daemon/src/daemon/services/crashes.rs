@@ -26,7 +26,7 @@ pub(super) async fn run(context: Arc<Context>) {
             let crashed_at = fs::metadata(mark.path()).await.and_then(|it| it.modified());
             if crashed_at.is_ok_and(|at| at.elapsed().unwrap_or_default() < SHOWN_FOR) {
                 let text = problem!(
-                    CommandFailed,
+                    ProcessCrashed,
                     "the {process} of {host} has crashed within the last hour; see {log}, and report the bug"
                 );
                 context.raise(*topic, text);

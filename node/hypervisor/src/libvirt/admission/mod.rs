@@ -52,7 +52,7 @@ use crate::{
 
 pub(super) use self::{
     files::in_use,
-    occupant::{list_overlays, overlays_beside, unlisted},
+    occupant::{list_overlays, unlisted},
 };
 
 /// The libvirt version that introduced `migrate_disks_detect_zeroes`.

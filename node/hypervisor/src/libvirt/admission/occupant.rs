@@ -114,11 +114,6 @@ pub(crate) fn list_overlays(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files.filter(|file| file.is_file() && backing(file).as_deref() == Some(path)).collect())
 }
 
-/// The same, with none in a directory that cannot be listed. It must not decide whether a file is deleted.
-pub(crate) fn overlays_beside(path: &Path) -> impl Iterator<Item = PathBuf> {
-    list_overlays(path).unwrap_or_default().into_iter()
-}
-
 /// The blocker for a failure of [`list_overlays`].
 pub(crate) fn unlisted(path: &Path, error: &io::Error) -> Finding {
     in_use(

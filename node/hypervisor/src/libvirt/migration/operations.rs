@@ -164,8 +164,11 @@ impl Migrations {
         if self.host.records.arrivals.contains(vm) {
             let migrations = Arc::clone(self);
             self.host.client.runtime.spawn(async move {
-                migrations.secure(vm, Copy::Running).await?;
-                conclude(migrations, vm, Absence::Unexplained).await
+                let secured = migrations.secure(vm, Copy::Running).await;
+                let concluded = async { secured?; conclude(migrations, vm, Absence::Unexplained).await };
+                if let Err(error) = concluded.await {
+                    tracing::warn!(%vm, %error, "the VM runs, but the clean-up after its migration failed");
+                }
             });
         } else {
             self.host.client.runtime.spawn(autostart::give_back(Arc::clone(&self.host), vm));

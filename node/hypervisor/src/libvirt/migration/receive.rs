@@ -60,7 +60,8 @@ impl Receiver<'_> {
         {
             if to.occupant.as_ref().is_some_and(|occupant| !occupant.own) {
                 // A file that this migration replaces must stay as it was checked.
-                let others = admission::overlays_beside(&to.path).filter(|file| {
+                let overlays = admission::list_overlays(&to.path).map_err(at(&to.path))?;
+                let others = overlays.into_iter().filter(|file| {
                     let mut placed = self.decision.actions.iter().filter_map(|it| it.placement());
                     item.writable && placed.all(|it| it.path != *file)
                 });

@@ -195,7 +195,11 @@ pub(super) async fn progress(
     }
     if host.activity.outgoing.mirror_lags(vm, &job) {
         let host = Arc::clone(host);
-        host.client.runtime.clone().spawn(async move { abort(&host, vm).await });
+        host.client.runtime.clone().spawn(async move {
+            if let Err(error) = abort(&host, vm).await {
+                tracing::warn!(%vm, %error, "cannot abort a migration whose disk mirror lags");
+            }
+        });
     }
     Ok(Some(
         host.activity

@@ -66,7 +66,7 @@ fn place(promotion: &Promotion, point: &Point, qemu: Option<(u32, u32)>) -> io::
     }
     let set_aside = |Held { path, .. }: &Held| {
         let Some(aside) = promotion.asides.get(path) else { return Ok(()) };
-        overlay::keep_with_image(path, admission::overlays_beside(path))?;
+        overlay::keep_with_image(path, admission::list_overlays(path)?.into_iter())?;
         paths::rename_new(path, aside)
     };
     promotion.layered.iter().flat_map(|it| &it.unattached).try_for_each(set_aside)?;

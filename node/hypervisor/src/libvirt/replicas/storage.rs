@@ -77,7 +77,8 @@ pub(super) fn release(
     uses.extend(host.records.other_arrivals(vm).iter().flat_map(Arrival::uses));
     while !spare.is_empty() {
         // A chain goes from its top.
-        let top = spare.iter().position(|path| admission::overlays_beside(path).next().is_none());
+        let is_top = |path: &PathBuf| admission::list_overlays(path).is_ok_and(|it| it.is_empty());
+        let top = spare.iter().position(is_top);
         let path = spare.swap_remove(top.unwrap_or(0));
         let is_copy = matches!(host.records.provenance.get(&path), Ok(Some(Origin::CopyOf { .. })));
         // Other hosts may use a file on a network file system.

@@ -182,18 +182,40 @@ impl Operations {
         all
     }
 
-    /// Those of all hosts that answer at once, oldest first.
-    pub(super) async fn list(&self, seen: &Snapshot) -> Vec<OperationInfo> {
+    /// Those of all hosts that answer at once, oldest first, and the reachable hosts that do not.
+    async fn list(&self, seen: &Snapshot) -> (Vec<OperationInfo>, Vec<String>) {
         let others = seen.reachable().filter(|it| it.name != seen.me).map(|host| async {
-            let listed = ask(&self.client, &host.name, Request::Operations, LISTED_WITHIN).await;
-            let listed: Vec<OperationInfo> = listed.unwrap_or_default();
-            Vec::from_iter(
-                listed.into_iter().map(|it| OperationInfo { host: host.name.clone(), ..it }),
-            )
+            let listed = ask::<Vec<OperationInfo>>(
+                &self.client,
+                &host.name,
+                Request::Operations,
+                LISTED_WITHIN,
+            );
+            (&host.name, listed.await)
         });
-        let mut all =
-            Vec::from_iter(join_all(others).await.into_iter().flatten().chain(self.own()));
+        let (mut all, mut silent) = (Vec::new(), Vec::new());
+        for (host, listed) in join_all(others).await {
+            match listed {
+                Ok(listed) => all.extend(
+                    listed.into_iter().map(|it| OperationInfo { host: host.clone(), ..it }),
+                ),
+                Err(_) => silent.push(host.clone()),
+            }
+        }
+        all.extend(self.own());
         all.sort_by_key(|it| std::cmp::Reverse(it.age_ms));
+        (all, silent)
+    }
+
+    /// Those that a new recovery must consider. It may miss some, because permits let only one recovery take a VM.
+    pub(super) async fn list_for_plan(&self, seen: &Snapshot) -> Vec<OperationInfo> {
+        let (all, silent) = self.list(seen).await;
+        if !silent.is_empty() {
+            tracing::warn!(
+                hosts = silent.join(", "),
+                "planning a recovery without these hosts' operations, since they did not answer"
+            );
+        }
         all
     }
 
@@ -203,12 +225,21 @@ impl Operations {
         let found = Vec::from_iter(lock(&self.all).iter().filter(|it| is_meant(&it.id())).cloned());
         let why = match &found[..] {
             [one] => return Ok(Arc::clone(one)),
-            [] => match self.list(seen).await.into_iter().find(|it| is_meant(&it.id)) {
-                Some(it) => format!("operation {} belongs to {}; run this there", it.id, it.host),
-                None => {
-                    format!("there is no operation {given}; `lifeboat status --all` lists them")
+            [] => {
+                let (all, silent) = self.list(seen).await;
+                match all.into_iter().find(|it| is_meant(&it.id)) {
+                    Some(it) => {
+                        format!("operation {} belongs to {}; run this there", it.id, it.host)
+                    }
+                    None if silent.is_empty() => {
+                        format!("there is no operation {given}; `lifeboat status --all` lists them")
+                    }
+                    None => format!(
+                        "operation {given} is not on this host, and {} did not answer; try again, or run this there",
+                        silent.join(", ")
+                    ),
                 }
-            },
+            }
             _ => format!("{given} matches several operations; give more digits"),
         };
         Err(Refusal::wrong(legible::name(&why)))
@@ -221,7 +252,7 @@ impl Operations {
         key: Option<Operator>,
     ) -> crate::daemon::reply::Outcome {
         let operation = match request {
-            OperationRequest::Operations {} => return Ok(self.list(seen).await.into()),
+            OperationRequest::Operations {} => return Ok(self.list(seen).await.0.into()),
             OperationRequest::Operation { id } => self.find(seen, &id).await?,
             OperationRequest::TestScreen { id, vm } => {
                 let vm = vm.parse().map_err(|_| Refusal::wrong("give the VM's UUID"))?;

@@ -45,7 +45,7 @@ pub(in super::super) async fn answer(
         for_question: request.for_question && !request.source_is_off,
         ..request.clone()
     };
-    let others = operations.list(seen).await;
+    let others = operations.list_for_plan(seen).await;
     let Plan { mut recovery, mut inputs, needs } =
         plan(client, decider, seen, request, &others, Mode::Ordered).await?;
     let mut planned = Recoveries {

@@ -48,7 +48,7 @@ pub(in super::super) async fn start_unattended(
     let _alone = operations.planning.lock().await;
     let (request, mode) = (request(seen, takers), Mode::Unattended { takers, are_off: true });
     let Plan { mut recovery, inputs, .. } =
-        plan(client, decider, seen, &request, &operations.list(seen).await, mode).await?;
+        plan(client, decider, seen, &request, &operations.list_for_plan(seen).await, mode).await?;
     recovery.vms.retain(|it| it.step.as_ref().is_none_or(|step| step.boots));
     let vms = BTreeSet::from_iter(recovery.vms.iter().filter_map(|it| Some(it.step.as_ref()?.vm)));
     if !vms.is_empty() {

@@ -5,6 +5,7 @@ pub(super) mod rule;
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use lifeboat_hypervisor::retries;
 use lifeboat_protocol::{Instant, output::NoticeKind};
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -150,6 +151,7 @@ struct Trigger<'a> {
     saved_at: Instant,
     /// The rule whose terms were last checked.
     checked: Option<PowerRule>,
+    last_forecast: Duration,
 }
 
 impl memo::Content for Option<Outage> {
@@ -160,7 +162,14 @@ impl<'a> Trigger<'a> {
     async fn new(context: &'a Context) -> Self {
         let memo = Memo::<Option<Outage>>::new(&context.run_dir);
         let outage = memo.read(LOOK_BACK).await.flatten();
-        Self { context, memo, outage, saved_at: Instant(0), checked: None }
+        Self {
+            context,
+            memo,
+            outage,
+            saved_at: Instant(0),
+            checked: None,
+            last_forecast: Duration::ZERO,
+        }
     }
 
     /// Reports a rule that can never work when it is configured, not when the power fails.
@@ -226,12 +235,19 @@ impl<'a> Trigger<'a> {
         }
     }
 
-    /// How long an evacuation of this site would take.
-    async fn forecast(&self) -> Duration {
+    /// How long an evacuation of this site would take. If the daemon is too busy to say, its last answer stands.
+    async fn forecast(&mut self) -> Duration {
         let request = EstimateRequest::EvacuationTimes { local: true };
-        let times: Vec<EvacuationTime> =
-            self.context.daemon.ask_within(&request, POLL_EVERY).await.unwrap_or_default();
-        Duration::from_millis(times.first().and_then(|it| it.duration_ms).unwrap_or(0))
+        let times: Result<Vec<EvacuationTime>, _> =
+            self.context.daemon.ask_within(&request, POLL_EVERY).await;
+        match times {
+            Ok(times) => {
+                self.last_forecast =
+                    Duration::from_millis(times.first().and_then(|it| it.duration_ms).unwrap_or(0))
+            }
+            Err(why) => retries::failed("forecast the evacuation for the power rule", why),
+        }
+        self.last_forecast
     }
 
     async fn start(&self, rule: &PowerRule, ups: &Ups) -> String {
