@@ -45,7 +45,7 @@ fn a_handover_loses_nothing_and_doubles_nothing() {
 }
 
 #[test]
-#[ignore = "takes over ten minutes; tests/run --full runs it"]
+#[ignore = "takes over ten minutes; a long group of tests/run has it"]
 fn a_handover_loses_nothing_and_doubles_nothing_under_other_faults() {
     let is_covered = |name: &str| QUICK_HANDOVERS.contains(&name) || name == "handover-restarted";
     names()
@@ -230,7 +230,7 @@ fn a_vm_has_one_owner_on_three_sites() {
 }
 
 #[test]
-#[ignore = "only until a cluster has converted; tests/run --full runs it"]
+#[ignore = "only until a cluster has converted; a long group of tests/run has it"]
 fn a_vm_has_one_owner_under_the_rules_of_0_2_0() {
     ownership_models_hold("ownership-");
 }

@@ -61,7 +61,7 @@ fn eight_and_eight_hosts() {
 }
 
 #[test]
-#[ignore = "slow: tests/run --full runs it"]
+#[ignore = "slow; a long group of tests/run has it"]
 fn seventeen_and_seventeen_hosts() {
     evacuate_with_the_initiator_killed(17);
 }

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "takes minutes; tests/run --full runs it"]
+    #[ignore = "takes minutes; a long group of tests/run has it"]
     fn production_that_needs_most_of_the_link_is_given_way_to_unless_time_is_short() {
         // A burst that ends during a trial suspends yielding for a minute, so take the mean over several phases.
         let held_up = |deadline: Option<f64>| {

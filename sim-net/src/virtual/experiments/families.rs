@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "takes minutes; tests/run --full runs it"]
+    #[ignore = "takes minutes; a long group of tests/run has it"]
     fn two_worlds_of_each_make_a_table() {
         for family in FAMILIES {
             let options = Options { seeds: 2, threads: NonZero::<usize>::MIN };

@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "takes minutes; tests/run --full runs it"]
+    #[ignore = "takes minutes; a long group of tests/run has it"]
     fn the_central_controller_dies_with_its_host() {
         let options = Options { seeds: 0, threads: NonZero::<usize>::MIN };
         let outcome = run(&options).unwrap();
