@@ -45,7 +45,11 @@ async fn bytes_stay_intact_both_ways_through_several_substreams() {
         while world.from_events.next().await != Some(Event::Drained { move_id: MOVE.to_owned() }) {}
     })
     .await;
-    let status = world.move_status(&world.from, MOVE).await.expect("the move");
+    // The last acknowledgement can follow the end of its substream.
+    let status = until("all is acknowledged", || async {
+        world.move_status(&world.from, MOVE).await.filter(|it| it.acked_bytes >= it.local_in_bytes)
+    })
+    .await;
     assert!(status.drained && status.substreams == 0 && status.state == MoveState::Flowing);
     assert_eq!(status.local_in_bytes, 24_000_006);
     assert_eq!((status.acked_bytes, status.local_out_bytes), (24_000_006, 9_000_003));
