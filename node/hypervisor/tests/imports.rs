@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 /// A module may import only those before it.
-const LAYERS: &str = "config support api needs durable disks records activity host compat confine admission transfer drill replicas migration inventory";
+const LAYERS: &str = "hold config support api needs durable disks records activity host compat confine admission transfer drill replicas migration inventory";
 /// The implementations of the public traits, and the tests against real libvirt.
 const TOP: [&str; 7] = ["mod", "fuzz", "guests", "points", "preflight", "standby", "lab"];
 
