@@ -16,7 +16,7 @@ FIXED = ("quick", "always")
 """The groups that every submission runs."""
 GROUP = re.compile(rf"on-demand|long-[a-z0-9-]+|{'|'.join(FIXED + SLICES)}")
 
-FIXED_CASES_CAP_S = 400
+FIXED_CASES_CAP_S = 350
 """Processor time of the cases with real guests that every submission runs."""
 SUBMISSION_CAP_S = 4400
 """Processor time of a submission with any slice, with its builds and without the dependency cache."""
@@ -25,6 +25,7 @@ NEVER_ROTATE = ("build:readme", "demo", "schedule")
 HEADER = """\
 # When each step of tests/run runs, and its processor and elapsed seconds. See docs/internals/testing.md.
 # `tests/run --record STEP` measures a step, and adds a new one to the cheapest slice. Change the groups by hand.
+# A step with an elapsed time of 0 in a long group has not been measured yet.
 """
 
 
