@@ -8,6 +8,8 @@ on a1 qemu-img create -q -f qcow2 "$IMAGES/db.qcow2" 4T
 image a1 "$IMAGES/log.raw" 8M 0
 KNOBS='lifeboat.fill_kib=400000 lifeboat.pass_ms=10000 lifeboat.write_kib_s=80' MEMORY=520 \
     boot_guest a1 db 2 --disk "$IMAGES/db.qcow2" --disk "$IMAGES/log.raw,iotune.total_iops_sec=900,iotune.read_bytes_sec=90000000"
+# A capture holds the guest's writes for at most this long. The default is too short for a machine that runs other cases.
+policy a1 db '<policy max-downtime-ms="800"/>'
 join_cluster
 protect db --to B --every 5s
 limits() { virsh_at "$1" 'blkdeviotune db vda; blkdeviotune db vdb'; } # HOST

@@ -127,6 +127,7 @@ impl Migration<'_> {
         }
         let Self { host, vm, channel, .. } = *self;
         let (mut following, mut due, interval) = (None, Instant::now(), self.interval());
+        let mut has_missed = false;
         while self.lasts_until(due) {
             channel.send(&Message::Probe)?;
             channel.receive::<()>()?;
@@ -143,6 +144,10 @@ impl Migration<'_> {
             let may_hold = last.elapsed() + EVERY >= interval;
             let captured = follower.capture(guest, may_hold)?;
             drop(question);
+            if captured.is_none() && may_hold && !has_missed {
+                tracing::warn!(%vm, "skipped a recovery point during this migration: the guest writes without a break, and its changes could not be read within its max-downtime");
+            }
+            has_missed = captured.is_none() && (may_hold || has_missed);
             let capture_time = began.elapsed();
             due = match captured {
                 Some(layers) => {
