@@ -25,15 +25,17 @@ def _step(name: str, kind: Kind, command: str, *needs: str, lock: str | None = N
 
 
 def _builds(project: Project) -> Iterator[Step]:
-    def build(name: str, command: str, *needs: str, **environment: str) -> Step:
-        return _step(name, Kind.BUILD, command, *needs, lock=None, **environment)
-
+    # The installation may replace the C compiler and its headers, so no build runs beside it.
     installed = ["install"] if project.has_libvirt else []
+
+    def build(name: str, command: str, *needs: str, **environment: str) -> Step:
+        return _step(name, Kind.BUILD, command, *installed, *needs, lock=None, **environment)
+
     variants = " ".join(f"--package {package}" for package in programs.WITH_LIBVIRT)
     yield _step("install", Kind.TIMED, "tests/lab/install")
     yield build("build:demo", "tests/readme --build-demo")
-    yield build("build:libvirt", "cargo build --locked --release --features libvirt", "install")
-    yield build("build:tests", f"tests/lib/build-programs plain {CARGO} --workspace", *installed)
+    yield build("build:libvirt", "cargo build --locked --release --features libvirt")
+    yield build("build:tests", f"tests/lib/build-programs plain {CARGO} --workspace")
     yield build(
         "build:libvirt-tests", f"tests/lib/build-programs libvirt {CARGO} {WITH_LIBVIRT} {variants}", "build:libvirt"
     )
@@ -45,8 +47,8 @@ def _builds(project: Project) -> Iterator[Step]:
         CARGO_BUILD_BUILD_DIR=str(project.target),
         CARGO_TARGET_DIR=str(project.target / "planted"),
     )
-    yield build("lint:rust", "tests/lint-rust", "install")
-    yield build("released:rust", "tests/compat/rust-api/check", "install")
+    yield build("lint:rust", "tests/lint-rust")
+    yield build("released:rust", "tests/compat/rust-api/check")
     yield build("build:shared-features", "tests/features/check")
     yield build("build:save-cache", "tests/dependency-cache save", "build:libvirt-tests", "lint:rust")
     yield build(

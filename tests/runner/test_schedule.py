@@ -84,7 +84,7 @@ class ThisProject(unittest.TestCase):
         steps = catalog.steps(Project.read(ROOT, has_libvirt=False))
         quick = Schedule((ROOT / "tests/schedule/steps").read_text(), steps).select(["quick"])
         self.assertIn("test:tests/cluster", names(quick))
-        self.assertNotIn("install", names(quick))
+        self.assertEqual([name for name in names(quick) if name == "install" or "libvirt" in name], [])
 
     def test_the_parts_of_a_program_run_each_test_once(self):
         for program, parts in programs.PARTS.items():
