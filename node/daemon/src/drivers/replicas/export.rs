@@ -90,7 +90,9 @@ impl Service {
         });
         if let Some(names) = names.collect::<Option<BTreeSet<String>>>() {
             // After a failure they stay exposed.
-            let _ = self.gatekeeper.narrow_exposed(names, are_all_recorded).await;
+            if let Err(error) = self.gatekeeper.narrow_exposed(names, are_all_recorded).await {
+                retries::failed("update the list of VMs that are held after a boot", error);
+            }
         }
         // A recovery has to boot a VM that was down only for a restart.
         let down = self
