@@ -226,6 +226,13 @@ impl Daemon {
                 Ok(event) => self.hypervisor_event(event),
                 Err(TryRecvError::Empty | TryRecvError::Disconnected) => {}
             }
+            // Nor do the journal and the gate: each step of a handover waits for them, and is repeated meanwhile.
+            if sources.journal.has_changed().unwrap_or(false) {
+                let state = sources.journal.borrow_and_update().clone();
+                self.journal_moved(state);
+            }
+            self.drain();
+            self.calls.apply_waiting(&mut self.node);
         };
         self.carrier.start_no_other();
         self.standby.stop().await;

@@ -137,6 +137,14 @@ impl Calls {
         }
     }
 
+    /// Applies the calls that have come so far.
+    pub(crate) fn apply_waiting(&mut self, node: &mut Node) {
+        for _ in 0..self.queue.len() {
+            let Ok(call) = self.queue.try_recv() else { return };
+            self.apply(node, call);
+        }
+    }
+
     /// Ends the waits whose conditions hold. Call it after each turn of the event loop.
     pub(crate) fn review(&mut self, node: &Node) {
         self.readers.retain_mut(|reader| !reader(node, clock::now()));
