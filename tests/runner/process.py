@@ -48,8 +48,8 @@ class Process:
         self._began = time.monotonic()
         with self._log.open("wb") as log:
             self._child = subprocess.Popen(
-                # A missing program is then an ordinary failure of the step.
-                ["env", "--", *step.command],
+                # A missing program is then an ordinary failure, and a run under nohup is like any other.
+                ["env", "--default-signal", "--", *step.command],
                 cwd=root / step.directory,
                 env=environment | step.environment,
                 stdin=subprocess.DEVNULL,
@@ -83,13 +83,18 @@ class Process:
         return Result(self._step, self._verdict(), self._began, elapsed_s, processor_s, self._log)
 
     def _verdict(self) -> Verdict:
+        if self._child.returncode < 0:
+            return self._fail(f"a signal ended this step: {signal.strsignal(-self._child.returncode)}")
         if self._child.returncode:
             return Verdict.SKIPPED if self._child.returncode == 77 else Verdict.FAILED
         if self._step.must_print and not re.search(self._step.must_print, self._log.read_text(errors="replace")):
-            with self._log.open("a") as log:
-                print(f"FAILED: nothing in this output matches {self._step.must_print}", file=log)
-            return Verdict.FAILED
+            return self._fail(f"nothing in this output matches {self._step.must_print}")
         return Verdict.PASSED
+
+    def _fail(self, reason: str) -> Verdict:
+        with self._log.open("a") as log:
+            print(f"\nFAILED: {reason}", file=log)
+        return Verdict.FAILED
 
     def terminate(self) -> None:
         """Asks the step to end, so that it takes its lab down."""

@@ -1,6 +1,7 @@
 import contextlib
 import io
 import os
+import signal
 import tempfile
 import unittest
 from pathlib import Path
@@ -37,6 +38,13 @@ class Results(unittest.TestCase):
     def test_a_missing_program_or_missing_output_fails(self):
         steps = [Step("a", Kind.BUILD, ("./absent",)), shell("b", "echo 0 ran", must_print="[1-9] ran")]
         self.assertEqual(run(*steps)[1][-1], "0 passed, 2 failed")
+
+    def test_a_signal_is_named_even_if_the_runner_ignores_it(self):
+        before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        self.addCleanup(signal.signal, signal.SIGHUP, before)
+        has_passed, output, _ = run(shell("hangs-up", "kill -HUP $$"))
+        self.assertFalse(has_passed)
+        self.assertIn("FAILED: a signal ended this step: Hangup", output)
 
     def test_the_cost_includes_the_children_of_a_step(self):
         _, _, [result] = run(shell("a", f"{SPIN}; {SPIN}"))

@@ -10,7 +10,10 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use rustix::{
+    fs::{Mode, OFlags, open},
+    pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
+};
 
 /// The program that `LB` names, or else the one that was built with the same profile as this test.
 ///
@@ -67,7 +70,8 @@ pub fn run_at_terminal(words: &[impl AsRef<OsStr>], typed: &str) -> anyhow::Resu
     unlockpt(&person)?;
     let name = ptsname(&person, Vec::new())?;
     let mut person = File::from(person);
-    let terminal = File::options().read(true).write(true).open(name.to_str()?)?;
+    // Otherwise a test program that leads its session adopts the terminal, and gets SIGHUP when it closes.
+    let terminal = File::from(open(name, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?);
     person.write_all(typed.as_bytes())?;
     let mut screen = person.try_clone()?;
     let read = std::thread::spawn(move || {
