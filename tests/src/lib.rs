@@ -5,6 +5,7 @@
 //! ([`Sketch`]), disturbs it, and asks the hypervisors what became of the VMs ([`World`]).
 //!
 //! Invariants of every test that goes through [`run`]:
+//! - *permits*: every host has them before the test begins, unless its sketch turns them off;
 //! - *never twice*: at no time do two hypervisors run the same VM;
 //! - *no panic, no alarm*: none stands in any log at the end;
 //! - *two at a time*: more clusters of one test program would compete for the machine;

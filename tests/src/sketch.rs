@@ -27,6 +27,8 @@ pub struct Sketch {
     pub capacity: u64,
     /// Its round-trip time in milliseconds.
     pub round_trip: f64,
+    /// Whether the hosts keep permits. Only the tests in `without_records` turn it off.
+    pub permits: bool,
 }
 
 impl Default for Sketch {
@@ -41,6 +43,7 @@ impl Default for Sketch {
             memory: 1024,
             capacity: 200,
             round_trip: 20.0,
+            permits: true,
         }
     }
 }

@@ -43,7 +43,14 @@ impl World {
             capacity_bits: sketch.capacity * 1_000_000,
             rtt_ms: sketch.round_trip,
         };
-        let cluster = Cluster::start(layout).await?;
+        let cluster = match sketch.permits {
+            true => Cluster::start_with_permits(layout).await?,
+            false => Cluster::start(layout).await?,
+        };
+        for host in cluster.hosts() {
+            let has_permits = cluster.has_permits(&host.name).await?;
+            ensure!(has_permits == sketch.permits, "{} has permits: {has_permits}", host.name);
+        }
         let hypervisors =
             cluster.hosts().iter().map(|host| (host.name.clone(), host.hypervisor_socket()));
         let mut world = Self {

@@ -64,6 +64,9 @@ pub struct Owners {
     pub fenced: Vec<Fenced>,
     /// The members whose release keeps no ownership records.
     pub older_hosts: Vec<String>,
+    /// Whether the asked host keeps permits. Releases before 0.4.0 do not say.
+    #[serde(default)]
+    pub has_permits: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -25,7 +25,7 @@ pub(super) async fn play(
     let (screen, layout) = (Screen::Plain { told: None }, layout(options, guests, directory)?);
     screen.say(&announcement(options, guests))?;
     let program = layout.program.clone();
-    let mut cluster = Cluster::start(layout).await?;
+    let mut cluster = Cluster::start_with_permits(layout).await?;
     wait_until_the_link_is_issued(&cluster).await?;
     let (before, socket) = (verdict::before(&cluster).await?, cluster.host("a1")?.socket());
     let lifeboat = |arguments: &str| {

@@ -26,7 +26,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    api::{HostInfo, Request, Status},
+    api::{
+        HostInfo, Request, Status,
+        owners::{OwnerRequest, Owners},
+    },
     control::ControlClient,
     identity::NodeIdentity,
     lifeline::Lifeline,
@@ -60,6 +63,17 @@ pub struct Layout {
     pub capacity_bits: u64,
     /// Its round-trip time in milliseconds.
     pub rtt_ms: f64,
+}
+
+/// How the hosts decide where a VM may run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ownership {
+    NoRecords,
+    Permits,
+    /// Permits and failover. Each host has a watchdog at [`WATCHDOG_SOCKET`].
+    Failover {
+        lease: Duration,
+    },
 }
 
 /// One host.
@@ -133,18 +147,23 @@ pub struct Cluster {
 
 impl Cluster {
     /// Brings everything up and waits until every node hears every other one that it ought to hear.
+    /// The hosts keep no ownership records.
     ///
     /// # Errors
     /// If a process does not come up; what it wrote is in its host's `log`.
     pub async fn start(layout: Layout) -> anyhow::Result<Self> {
-        Self::start_with(layout, None).await
+        Self::start_with(layout, Ownership::NoRecords).await
     }
 
-    /// With a `lease`, the hosts are configured for failover, each with a watchdog at [`WATCHDOG_SOCKET`].
-    pub(crate) async fn start_with(
-        layout: Layout,
-        lease: Option<Duration>,
-    ) -> anyhow::Result<Self> {
+    /// The same with hosts that keep permits, as hosts with libvirt do. It also waits until each has them.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_with_permits(layout: Layout) -> anyhow::Result<Self> {
+        Self::start_with(layout, Ownership::Permits).await
+    }
+
+    pub(crate) async fn start_with(layout: Layout, ownership: Ownership) -> anyhow::Result<Self> {
         let mut cluster = Self {
             lifeline: Lifeline::new().context("cannot make a pipe")?,
             program: layout.program.clone(),
@@ -152,7 +171,7 @@ impl Cluster {
             hosts: Vec::new(),
             wan: None,
         };
-        cluster.prepare(&layout, lease)?;
+        cluster.prepare(&layout, ownership)?;
         cluster.start_wan().await?;
         let names: Vec<String> = cluster.hosts.iter().map(|host| host.name.clone()).collect();
         for name in &names {
@@ -164,10 +183,36 @@ impl Cluster {
             cluster.start_node(name)?;
         }
         cluster.wait_until_all_hear_all().await?;
+        if ownership != Ownership::NoRecords {
+            cluster.wait_for_permits().await?;
+        }
         Ok(cluster)
     }
 
-    fn prepare(&mut self, layout: &Layout, lease: Option<Duration>) -> anyhow::Result<()> {
+    async fn wait_for_permits(&self) -> anyhow::Result<()> {
+        let deadline = tokio::time::Instant::now() + self.patience();
+        for Host { name, .. } in &self.hosts {
+            while !self.has_permits(name).await? {
+                if tokio::time::Instant::now() > deadline {
+                    let seconds = self.patience().as_secs();
+                    bail!("{name} keeps no permits after {seconds} s; see its log");
+                }
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a host's daemon keeps permits.
+    ///
+    /// # Errors
+    /// If it does not answer, or refuses.
+    pub async fn has_permits(&self, name: &str) -> anyhow::Result<bool> {
+        let owners: Owners = self.ask_any(name, &OwnerRequest::Owners {}).await?;
+        Ok(owners.has_permits)
+    }
+
+    fn prepare(&mut self, layout: &Layout, ownership: Ownership) -> anyhow::Result<()> {
         let mut nodes: Vec<(String, String, SocketAddr, String)> = Vec::new();
         for (name, site) in &layout.hosts {
             let directory = layout.directory.join(name);
@@ -208,7 +253,7 @@ impl Cluster {
                 *listen,
                 &nodes,
                 &routes,
-                lease,
+                ownership,
             );
             fs::write(layout.directory.join(name).join("lifeboat.toml"), text)?;
         }
@@ -399,6 +444,14 @@ impl Cluster {
         &self,
         name: &str,
         request: &Request,
+    ) -> anyhow::Result<A> {
+        self.ask_any(name, request).await
+    }
+
+    async fn ask_any<A: DeserializeOwned>(
+        &self,
+        name: &str,
+        request: &(impl Serialize + Sync),
     ) -> anyhow::Result<A> {
         let socket = self.host(name)?.socket();
         let asked = async {
@@ -613,7 +666,7 @@ fn config_text(
     listen: SocketAddr,
     nodes: &[(String, String, SocketAddr, String)],
     routes: &[wan::protocol::RouteConfig],
-    lease: Option<Duration>,
+    ownership: Ownership,
 ) -> String {
     let at = directory.display();
     let mut text = format!(
@@ -621,9 +674,12 @@ fn config_text(
          run_dir = \"{at}/run\"\nlisten = \"{listen}\"\n\n[hypervisor]\nkind = \"embedded\"\n\
          socket = \"{at}/hypervisor.sock\"\n"
     );
-    if let Some(lease) = lease {
+    if ownership != Ownership::NoRecords {
+        text.push_str("recoverable = true\n");
+    }
+    if let Ownership::Failover { lease } = ownership {
         text.push_str(&format!(
-            "recoverable = true\n\n[failover]\nlease = \"{}s\"\n\
+            "\n[failover]\nlease = \"{}s\"\n\
              watchdog = \"simulated:{at}/{WATCHDOG_SOCKET}\"\n",
             lease.as_secs()
         ));

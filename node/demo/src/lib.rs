@@ -183,7 +183,7 @@ async fn play(
 ) -> anyhow::Result<(bool, Cluster)> {
     let screen = Screen::new();
     screen.say(&announcement(options, guests))?;
-    let mut cluster = Cluster::start(layout(options, guests, directory)?).await?;
+    let mut cluster = Cluster::start_with_permits(layout(options, guests, directory)?).await?;
     let deadline = viewer.is_some().then(|| deadline(options, guests));
     wait_until_the_link_is_issued(&cluster).await?;
     let before = verdict::before(&cluster).await?;

@@ -44,3 +44,4 @@ mod unanswered;
 mod undisturbed;
 mod wan_cut;
 mod web_page;
+mod without_records;

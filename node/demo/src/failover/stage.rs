@@ -10,7 +10,7 @@ use tokio::{
 
 use super::{events, watchdog::Watchdog};
 use crate::{
-    cluster::{Cluster, Layout, WATCHDOG_SOCKET},
+    cluster::{Cluster, Layout, Ownership, WATCHDOG_SOCKET},
     screen::Screen,
     units::format_duration,
 };
@@ -43,7 +43,7 @@ impl Stage {
             fs::create_dir_all(&directory)?;
             devices.push((name.clone(), Watchdog::bind(&directory.join(WATCHDOG_SOCKET))?));
         }
-        let cluster = Cluster::start_with(layout, Some(lease)).await?;
+        let cluster = Cluster::start_with(layout, Ownership::Failover { lease }).await?;
         let (mut watchdogs, mut watchdog_of) = (JoinSet::new(), BTreeMap::new());
         for (name, device) in devices {
             let (host, reset) = (name.clone(), cluster.host(&name)?.reset_line());

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use lifeboat::{demo::cluster::free_port, lifeline::Lifeline};
+use lifeboat::{config::Config, demo::cluster::free_port, lifeline::Lifeline};
 use lifeboat_tests::{Ended, program, run_program};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -109,7 +109,12 @@ impl Hosts {
         self.hypervisors.push(self.spawn(host, &["embedded-hypervisor"], &file));
     }
 
+    /// Starts a daemon that keeps permits, which `init` and `join` do not configure for an embedded hypervisor.
     pub(super) fn start(&mut self, host: &str) {
+        let config = Config::load(&self.path(host, "lifeboat.toml")).unwrap();
+        if !config.is_recoverable().unwrap() {
+            self.edit(host, "kind = \"embedded\"", "kind = \"embedded\"\nrecoverable = true");
+        }
         let daemon = self.spawn(host, &["node", "--config"], &self.path(host, "lifeboat.toml"));
         self.daemons.insert(host.to_owned(), daemon);
         self.shows(host, "status --json", "\"carrier_up\": true");

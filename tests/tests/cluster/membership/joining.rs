@@ -42,6 +42,9 @@ fn hosts_join_with_one_command_each_and_receive_a_vm() {
         hosts.hears(host, &["a1", "b1", "b2"]);
         says(&hosts.run(host, "validate"), 0, "a 1, b 2");
     }
+    for host in ["a1", "b2"] {
+        hosts.shows(host, "owners --json", "\"has_permits\": true");
+    }
     says(&hosts.run("b2", "evacuate --from a --to b --yes"), 0, "1 of 1");
     hosts.shows("a1", "vms --host b2", "web");
     assert!(fs::read_to_string(hosts.path("a1", "addresses.json")).unwrap().contains(&address));

@@ -67,6 +67,7 @@ pub(super) async fn list(service: &Service) -> Owners {
         vms,
         fenced: fenced.into_values().map(|(name, fence)| Fenced { name, fence }).collect(),
         older_hosts: older_hosts.into_iter().collect(),
+        has_permits,
     }
 }
 
