@@ -95,7 +95,8 @@ mod tests {
             at_s: 15,
         };
         let scenario = shape.scenario().expect("a good shape");
-        let mut world = World::new(&scenario).expect("a good scenario");
+        let mut world = World::from_spec(&scenario::Spec::from(scenario).with_permits())
+            .expect("a good scenario");
         let ended = world.run();
         let report = world.report(&ended);
         assert_eq!(report.arrived, 120);

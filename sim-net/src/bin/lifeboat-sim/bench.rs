@@ -7,7 +7,8 @@ use comfy_table::{Table, presets};
 use lifeboat_sim_net::r#virtual::{
     Ended, Load, World,
     generated::Shape,
-    sweep::{draw_ten, run},
+    scenario::Spec,
+    sweep::{draw_ten, run_spec},
 };
 use lifeboat_units::{ByteSize, Rate};
 use rustix::time::{ClockId, clock_gettime};
@@ -187,7 +188,8 @@ fn seeds(count: u64) -> anyhow::Result<Seeds> {
     let (began, processor) = (Instant::now(), processor_time());
     let (mut failures, mut events) = (0, 0);
     for seed in 1..=count {
-        let outcome = run(&draw_ten(seed)).map_err(anyhow::Error::msg)?;
+        let outcome =
+            run_spec(&Spec::from(draw_ten(seed)).with_permits()).map_err(anyhow::Error::msg)?;
         failures += u64::from(outcome.failure.is_some());
         events += outcome.stats.events;
     }
@@ -197,12 +199,16 @@ fn seeds(count: u64) -> anyhow::Result<Seeds> {
     Ok(Seeds { worlds: count, failures, events, seconds, processor_s, per_minute })
 }
 
+fn world_of(shape: &Shape) -> anyhow::Result<World> {
+    World::from_spec(&Spec::from(shape.scenario()?).with_permits()).map_err(anyhow::Error::msg)
+}
+
 fn large(options: &Options) -> anyhow::Result<Large> {
     let (began, processor) = (Instant::now(), processor_time());
     let (hosts, vms) = (options.world_hosts, options.world_vms);
     let (memory, capacity, nic) = (options.memory, options.capacity, options.nic);
     let shape = Shape { hosts, vms, memory, capacity, nic, at_s: WARM_UP_S };
-    let mut world = World::new(&shape.scenario()?).map_err(anyhow::Error::msg)?;
+    let mut world = world_of(&shape)?;
     let ended = world.run();
     let report = world.report(&ended);
     let violation = match ended {
@@ -245,7 +251,7 @@ fn gossip(hosts: usize, options: &Options) -> anyhow::Result<Gossip> {
     let asked_s = WARM_UP_S + options.seconds;
     let (memory, capacity, nic) = (options.memory, options.capacity, options.nic);
     let shape = Shape { hosts, vms: hosts * 10, memory, capacity, nic, at_s: asked_s };
-    let mut world = World::new(&shape.scenario()?).map_err(anyhow::Error::msg)?;
+    let mut world = world_of(&shape)?;
     world.time_daemons(processor_time);
     world.run_until(WARM_UP_S * SECOND);
     let before = world.loads();

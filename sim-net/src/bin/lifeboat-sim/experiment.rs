@@ -8,7 +8,10 @@ use std::{
 
 use anyhow::Context;
 use clap::{Args, builder::PossibleValuesParser};
-use lifeboat_sim_net::r#virtual::experiments::{ALL, Experiment, Options, Outcome};
+use lifeboat_sim_net::r#virtual::{
+    experiments::{ALL, Experiment, Options, Outcome},
+    scenario::Spec,
+};
 
 use crate::document;
 
@@ -41,7 +44,7 @@ pub(crate) fn experiment(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if let Some(seed) = arguments.world {
         let one = Experiment::named(&arguments.name).and_then(|one| one.world);
         let draw = one.with_context(|| format!("{} has no seeded scenarios", arguments.name))?;
-        print!("{}", toml::to_string(&draw(seed))?);
+        print!("{}", toml::to_string(&Spec::from(draw(seed)).with_permits())?);
         return Ok(ExitCode::SUCCESS);
     }
     let mut missed = false;

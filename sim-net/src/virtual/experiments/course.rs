@@ -1,7 +1,10 @@
 //! One run under one policy, watched: its report, and what the link did meanwhile.
 
 use crate::r#virtual::{
-    MILLISECOND, SECOND, World, nanoseconds, report::Report, rivals::Policy, scenario::Scenario,
+    MILLISECOND, SECOND, World, nanoseconds,
+    report::Report,
+    rivals::Policy,
+    scenario::{Scenario, Spec},
     world::Ended,
 };
 
@@ -37,7 +40,8 @@ impl Course {
     /// # Errors
     /// A sentence, if the scenario describes no cluster.
     pub(crate) fn of(scenario: &Scenario, policy: Policy) -> Result<Self, String> {
-        let mut world = World::under(scenario, policy)?;
+        let mut world =
+            World::from_spec_under(&Spec::from(scenario.clone()).with_permits(), policy)?;
         let mut offered = 0.0;
         let (ended, samples) = watched(&mut world, |world| {
             let traffic = world.links.first().map_or(0.0, |link| link.production);
@@ -105,7 +109,7 @@ mod tests {
     fn watching_changes_nothing() {
         let scenario = kang::on_streams(20);
         let course = Course::of(&scenario, Policy::Lifeboat).unwrap();
-        let mut world = World::new(&scenario).unwrap();
+        let mut world = World::from_spec(&Spec::from(scenario).with_permits()).unwrap();
         world.run();
         assert_eq!(course.report.hash, format!("{:016x}", world.hash()));
         let seen: f64 = course.samples.iter().map(|sample| sample.carried / 4.0).sum();

@@ -1,6 +1,8 @@
 //! Experiments: the seed's own, and what it could not ask. Each is a command that runs worlds under
 //! the protocol and its rivals and leaves a table, its data and a drawing.
 //!
+//! Lifeboat's daemons keep permits in all of them.
+//!
 //! Invariant: an experiment is a function of its options: the same tables every time, on however
 //! many threads. What misses its goal is shown as missed.
 

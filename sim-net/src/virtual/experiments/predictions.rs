@@ -13,7 +13,7 @@ use super::{
     numbers::{median, quantile, shown},
     over::over,
 };
-use crate::r#virtual::{SECOND, World, nanoseconds};
+use crate::r#virtual::{SECOND, World, nanoseconds, scenario::Spec};
 
 /// Time between two forecasts that are kept, nanoseconds.
 const EVERY: u64 = 2 * SECOND;
@@ -64,7 +64,7 @@ fn errors(seed: u64, capacity_known: bool) -> Result<Errors, String> {
     let link = &mut scenario.links[0];
     link.initial = capacity_known.then_some(link.capacity);
     let start = nanoseconds(scenario.evacuations[0].at);
-    let mut world = World::new(&scenario)?;
+    let mut world = World::from_spec(&Spec::from(scenario.clone()).with_permits())?;
     let mut forecasts: Vec<Forecast> = Vec::new();
     let (ended, _) = watched(&mut world, |world| {
         if world.now >= start && (world.now - start).is_multiple_of(EVERY) {

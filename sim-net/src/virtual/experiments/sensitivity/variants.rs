@@ -50,6 +50,7 @@ impl Variant {
             Self::Constant(name, times) => tuning = Tuning::one(name, times),
         }
         let mut world = World::tuned(&scenario, tuning)?;
+        world.has_gates = true;
         let ended = world.run();
         let report = world.report(&ended);
         // A run ends when a check objects, so that VMs are left behind then, too.
