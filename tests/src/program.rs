@@ -71,7 +71,8 @@ pub fn run_at_terminal(words: &[impl AsRef<OsStr>], typed: &str) -> anyhow::Resu
     let name = ptsname(&person, Vec::new())?;
     let mut person = File::from(person);
     // Otherwise a test program that leads its session adopts the terminal, and gets SIGHUP when it closes.
-    let terminal = File::from(open(name, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?);
+    let terminal =
+        File::from(open(name, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?);
     person.write_all(typed.as_bytes())?;
     let mut screen = person.try_clone()?;
     let read = std::thread::spawn(move || {

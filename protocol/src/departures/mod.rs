@@ -218,6 +218,8 @@ pub struct Departure {
     /// How often in a row the hypervisor has listed it as running since it is gone.
     pub(crate) listed_again: u8,
     pub(crate) restart: Option<restart::Restart>,
+    /// Whether the destination has reserved room, while its seat has yet to follow.
+    pub(crate) awaits_seat: bool,
     /// The destination's `Settled` and when it came, while the permit has yet to follow.
     pub(crate) confirmed: Option<(Option<u64>, u64, Instant)>,
 }

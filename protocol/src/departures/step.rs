@@ -470,6 +470,7 @@ impl Departure {
             claimed_by: Vec::new(),
             listed_again: 0,
             restart: None,
+            awaits_seat: false,
             confirmed: None,
         }
     }

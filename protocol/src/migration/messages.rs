@@ -280,6 +280,7 @@ impl Migrations<'_, &mut State> {
             }
             // The request is repeated until the destination has the VM's ownership record.
             Direct::Reserved { answer: Ok(()), .. } if !is_handed_over => {
+                departure.awaits_seat = may_begin == Ok(false);
                 departure.prepares();
                 Ended::No
             }

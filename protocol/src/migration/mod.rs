@@ -273,6 +273,9 @@ impl Migrations<'_, &mut State> {
             if self.close_if_handed_over(now, vm, fx) {
                 continue;
             }
+            if wanted_by.is_some() {
+                self.accept_if_seated(now, vm, fx);
+            }
             self.report_unconfirmed(now, vm, fx);
             self.watch_flow(now, vm, fx);
             if third.is_some() && self.has_moved_on(now, vm) {

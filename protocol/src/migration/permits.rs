@@ -74,6 +74,17 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
 }
 
 impl Migrations<'_, &mut State> {
+    /// Takes up the destination's reservation once it has its seat, without waiting for the next repetition.
+    pub(super) fn accept_if_seated(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
+        let Some(one) = self.state.departures.get_mut(vm).filter(|one| one.awaits_seat) else {
+            return;
+        };
+        if self.permits.may_begin(now, one.id, one.to) == Ok(true) {
+            one.awaits_seat = false;
+            one.answered(now, Ok(()), fx);
+        }
+    }
+
     /// Completes a departure that its destination has confirmed, once the permit has followed. Returns whether it has.
     pub(super) fn close_if_handed_over(
         &mut self,

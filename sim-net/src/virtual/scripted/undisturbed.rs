@@ -5,6 +5,7 @@ use super::{
     cluster::{Cluster, Setup},
 };
 use crate::r#virtual::SECOND;
+use lifeboat_protocol::departures::Phase;
 use std::time::Duration;
 
 /// The time that the bytes of these VMs take at least: each at its best alone on the whole link.
@@ -48,4 +49,20 @@ fn sixteen_vms_of_mixed_sizes_arrive_close_to_the_bound() {
     println!("took {took:?}, bound {bound:.1} s, ratio {ratio:.3}");
     world.run_until(Duration::from_secs(10), "all is closed", Cluster::settled);
     assert!(ratio <= 1.25, "{ratio} times the bound");
+}
+
+#[test]
+fn a_migration_starts_without_waiting_for_a_repeated_request() {
+    let mut world = Cluster::new(&Setup::new(1, 1));
+    world.add_vm(0, 256 * MIB, 0);
+    world.run(Duration::from_secs(10));
+    world.evacuate(0);
+    let (within, resend) = (Duration::from_secs(10), lifeboat_protocol::Config::default().resend);
+    let is_asking = |it: &Cluster| {
+        it.node(0).departures().all().any(|one| matches!(one.phase, Phase::Reserving { .. }))
+    };
+    world.run_until(within, "it asks", is_asking);
+    let took = world.run_until(within, "it is answered", |it| !is_asking(it));
+    assert!(took < resend, "the reservation took {took:?}");
+    world.run_until(within, "it arrives", Cluster::all_safe);
 }
