@@ -199,7 +199,13 @@ impl Operations {
                 Ok(listed) => all.extend(
                     listed.into_iter().map(|it| OperationInfo { host: host.clone(), ..it }),
                 ),
-                Err(_) => silent.push(host.clone()),
+                Err(why) => {
+                    lifeboat_hypervisor::retries::failed(
+                        format!("list the operations of {host}"),
+                        why,
+                    );
+                    silent.push(host.clone());
+                }
             }
         }
         all.extend(self.own());

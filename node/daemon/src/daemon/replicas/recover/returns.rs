@@ -9,6 +9,7 @@ use std::{
 
 use futures::future::join_all;
 use tokio::time::sleep;
+use tracing::warn;
 
 use super::super::{
     operations::{
@@ -74,6 +75,11 @@ impl Returns<'_> {
             let age_ms = self.operation.age_ms();
             let answers: Vec<Result<BTreeMap<String, u64>, _>> =
                 join_all(heard.iter().map(|host| ask(host))).await;
+            for (host, answer) in heard.iter().zip(&answers) {
+                if let Err(why) = answer {
+                    warn!(%why, "{host} has not said whether a lost host has returned; this recovery goes on");
+                }
+            }
             let ages = answers.into_iter().flatten().flatten();
             heard.extend(ages.filter(|(_, ago_ms)| *ago_ms < age_ms).map(|(host, _)| host));
         }
