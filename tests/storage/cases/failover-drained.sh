@@ -18,4 +18,4 @@ await_armed db $first a1
 
 blackout $first
 eventually runs_with $second db 2
-expect_state a1 db ''
+eventually expect_state a1 db ''

@@ -89,6 +89,8 @@ echo "== a source that loses power"
 turn_around
 eventually protect db
 begin b1
+# The memory now takes half an hour. At a switchover, QEMU would abort on the writes that come through its monitor.
+virsh_at b1 qemu-monitor-command db '{"execute":"migrate-set-parameters","arguments":{"max-bandwidth":200000}}' | jq -e .return
 guest_io b1 db 0 'write -q -P 2 3G 8M'
 await_point
 for host in a1 b1; do
