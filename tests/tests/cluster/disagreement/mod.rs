@@ -45,8 +45,11 @@ fn no_command_reports_success_over_a_forgotten_host() {
         fails(world, "b1", &["report", "--follow"], missing)?;
         fails(world, "b1", &["doctor", "--json"], missing)?;
         fails(world, "a1", &[&["plan"], &TERMS[..]].concat(), missing)?;
-        ensure!(world.settled_at("b").await?.len() == 1, "the VM of a1 has not moved");
-        Ok(())
+        // b1 could not ask a2 before a later recovery, so it gets no permit.
+        ensure!(world.settled_at("b").await?.is_empty(), "a VM has moved to b1");
+        let events = world.lifeboat("a1", &["events"])?;
+        ensure!(events.text.contains("it does not list a2"), "{events:?}");
+        world.all_intact().await
     });
 }
 
