@@ -77,11 +77,8 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
     };
     let (survival, failover) = tokio::join!(survival::take(&daemon), failover::take(&daemon));
     if let Some(gate) = gate::of_client(&args.client, config) {
-        warn_of_own_host(
-            &mut diagnosis,
-            config,
-            replicas::of_gate(&gate, Path::new(HOOK), &overview),
-        );
+        let hook = (!is_embedded(config)).then_some(Path::new(HOOK));
+        warn_of_own_host(&mut diagnosis, config, replicas::of_gate(&gate, hook, &overview));
     }
     match args.client.json {
         true => {
@@ -169,6 +166,11 @@ fn warn_of_own_host(diagnosis: &mut Diagnosis, config: Option<&Path>, warnings: 
         None => diagnosis.hosts.push(HostHealth::new(name, warnings)),
     }
     diagnosis.ready &= diagnosis.hosts.iter().all(|host| host.ready);
+}
+
+fn is_embedded(config: Option<&Path>) -> bool {
+    Config::load(config.unwrap_or(Path::new(DEFAULT_PATH)))
+        .is_ok_and(|it| matches!(it.hypervisor.kind, HypervisorKind::Embedded { .. }))
 }
 
 /// Looks for what could keep the daemon from starting or working.

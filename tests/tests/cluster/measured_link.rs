@@ -25,6 +25,7 @@ fn a_measured_capacity_reaches_every_host_and_survives_restarts() {
 
         let ended = world.lifeboat("a1", &["doctor", "--measure", "--json"])?;
         ensure!(ended.code == Some(0) && ended.text.contains("slows other traffic"), "{ended:?}");
+        ensure!(!ended.text.contains("gate-missing"), "these hosts have no libvirt: {ended:?}");
         let mut values = serde_json::Deserializer::from_str(&ended.text).into_iter();
         let json: serde_json::Value = values.next().context("no JSON")??;
         let result = &json["links"][0]["measurement"];

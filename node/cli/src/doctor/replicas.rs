@@ -23,10 +23,10 @@ fn of_replica(one: &ReplicaInfo) -> Vec<Finding> {
     Trouble::of(one).map(warning).into_iter().collect()
 }
 
-/// `hook`: where libvirt looks for the gate's script.
-pub(super) fn of_gate(gate: &Gate, hook: &Path, overview: &Overview) -> Vec<Finding> {
+/// `hook`: where libvirt looks for the gate's script. `None` on a host without libvirt.
+pub(super) fn of_gate(gate: &Gate, hook: Option<&Path>, overview: &Overview) -> Vec<Finding> {
     let set_up = match gate.holds_any() {
-        Ok(_) => gate.check_hook(hook),
+        Ok(_) => hook.and_then(|hook| gate.check_hook(hook)),
         // A member of `control_group` may have no access to `state_dir`.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
         Err(error) => Some(Finding::warning(
@@ -80,7 +80,7 @@ mod tests {
         let (gate, hook) =
             (Gate::new(directory.path(), directory.path()), directory.path().join("hook"));
         let codes = || {
-            of_gate(&gate, &hook, &Overview::default())
+            of_gate(&gate, Some(&hook), &Overview::default())
                 .into_iter()
                 .map(|it| it.code)
                 .collect::<Vec<_>>()

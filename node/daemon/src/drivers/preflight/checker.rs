@@ -18,6 +18,7 @@ use tokio::{
 
 use super::{Answers, ports};
 use crate::{
+    config::HypervisorKind,
     drivers::{
         requests::{Client, RequestError, body::response},
         writable,
@@ -168,13 +169,11 @@ impl Checker {
         let written = tokio::task::spawn_blocking(move || writable::check(&own));
         let written = timeout_at(deadline, written).await.map_err(|_| self.late())?;
         findings.extend(written.map_err(RequestError::failed)?);
-        let gate = Gate::new(&config.state_dir, &config.run_dir);
-        findings.extend(
-            tokio::task::spawn_blocking(move || gate.check_hook(HOOK.as_ref()))
-                .await
-                .ok()
-                .flatten(),
-        );
+        if matches!(config.hypervisor.kind, HypervisorKind::Libvirt { .. }) {
+            let gate = Gate::new(&config.state_dir, &config.run_dir);
+            let checked = tokio::task::spawn_blocking(move || gate.check_hook(HOOK.as_ref()));
+            findings.extend(checked.await.ok().flatten());
+        }
         if let Some(preflight) = self.driver.checks() {
             findings.extend(
                 self.in_driver(async { Ok(preflight.check_host().await) }, deadline).await?,
