@@ -109,8 +109,15 @@ pub(crate) fn about<T>(
     let Some(domain) = find(connection, vm)? else { return Ok(None) };
     match ask(&domain) {
         Err(Failure::Libvirt(error)) if is_absent(&error) => Ok(None),
+        Err(Failure::Libvirt(error)) if is_wrong_state(&error) && is_vanishing(&domain) => Ok(None),
         answer => answer.map(Some),
     }
+}
+
+/// libvirt still finds a transient domain for a moment after its guest has stopped, but has no definition of it.
+fn is_vanishing(domain: &Domain) -> bool {
+    let remains = || Ok(domain.is_active()? || domain.is_persistent()?);
+    remains().map_or_else(|error| is_absent(&error), |remains| !remains)
 }
 
 /// The domain of this UUID, if the host has it.
