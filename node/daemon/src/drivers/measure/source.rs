@@ -61,6 +61,9 @@ struct Run<'a> {
     id: String,
 }
 
+/// With [`LONGEST`], less than a client waits.
+const TURN_WITHIN: Duration = Duration::from_secs(20);
+
 impl Measurer {
     /// Measures a link. It stops early, with an error, when `cancelled` resolves.
     pub(crate) async fn measure(
@@ -70,7 +73,9 @@ impl Measurer {
         cancelled: impl Future<Output = ()>,
     ) -> Result<Measurement, RequestError> {
         let config = client.config();
-        let _turn = self.sending.try_lock().map_err(|_| busy(&config.name))?;
+        // The daemon also measures by itself, which no operator can foresee.
+        let _turn =
+            timeout(TURN_WITHIN, self.sending.lock()).await.map_err(|_| busy(&config.name))?;
         self.refuse_during_evacuation().await?;
         let id = format!("{SHARE}-{:016x}", getrandom::u64().map_err(RequestError::failed)?);
         let run = Run { measurer: self, client, config: &config, route, id };
