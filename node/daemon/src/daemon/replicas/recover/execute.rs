@@ -17,7 +17,7 @@ use std::{
 
 use futures::future::join_all;
 use lifeboat_hypervisor::{VmId, replicas::Prospect};
-use lifeboat_protocol::codes::Code;
+use lifeboat_protocol::{Node, codes::Code};
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
@@ -41,6 +41,7 @@ use crate::{
     api::replicas::RecoveryOutcome,
     drivers::{
         decider::Decider,
+        hypervisor::convert,
         replicas::{Recovered, Request, WORK_WITHIN, ask, lock, points::Request as PointRequest},
         requests::{
             Client, RequestError,
@@ -411,6 +412,20 @@ impl Run<'_> {
         self.operation.end_step(Some(step.vm));
     }
 
+    /// The operator's next command needs this host to list each recovered VM at its target.
+    async fn await_listings(&self, vms: &[Vm<'_>]) {
+        let recovered =
+            vms.iter().filter(|vm| self.entry(**vm).info.outcome == RecoveryOutcome::Recovered);
+        let wanted = BTreeSet::from_iter(
+            recovered.map(|vm| (vm.step.target.clone(), convert::vm_id(vm.step.vm))),
+        );
+        let are_listed = move |node: &Node, now| {
+            let listed = node.vms_view(now).into_iter().map(|it| (it.host, it.vm.vm.id));
+            wanted.is_subset(&listed.collect())
+        };
+        self.decider.until(LISTED_AFTER, are_listed).await;
+    }
+
     /// Stores the state of each VM. After an interruption, only the hosts' lists tell it.
     async fn conclude(&self, vms: &[Vm<'_>]) {
         let is_unsure = |vm: &Vm<'_>| {
@@ -421,6 +436,8 @@ impl Run<'_> {
         let looks = vms.iter().any(is_unsure);
         if looks {
             sleep(LISTED_AFTER).await;
+        } else {
+            self.await_listings(vms).await;
         }
         let seen = self.decider.read(|node, _| Snapshot::of(node, true, Vec::new())).await;
         let open = lock(&self.open).clone();
