@@ -76,7 +76,7 @@ answers! {
     Declared(crate::Declared),
     Restore(steering::Restore),
     WayBack(steering::WayBack),
-    StaleDefinitions(Vec<crate::MovedInfo>),
+    Moved(Vec<crate::MovedInfo>),
     AtRisk(at_risk::AtRisk),
     FailedRestarts(Vec<steering::FailedRestart>),
 

@@ -132,6 +132,7 @@ impl Command {
                 | RestoreAll { dry_run: true, .. }
                 | WayBack { .. }
                 | StaleDefinitions { .. }
+                | Unconcluded { .. }
                 | DisksAtRisk { .. }
                 | FailedRestarts { .. }
                 | HostsWithoutSurvives {},

@@ -59,6 +59,8 @@ pub enum SteeringRequest {
     },
     /// Changes nothing, and is refused if `declare_dead` would be even with `whole_site`. Answer: [`Declaring`].
     CheckDeclareDead { host: String },
+    /// Answer: a [`super::MovedInfo`] for each VM of the evacuation after which a reachable host has yet to clean up.
+    Unconcluded { id: String },
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

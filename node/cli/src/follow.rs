@@ -220,6 +220,9 @@ async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, 
                 if cleanup.is_err() && done_at.is_some_and(|at| at.elapsed() < REMOVED_WITHIN) {
                     pause = NEAR_THE_END;
                 } else if verdict != Verdict::GoesOn {
+                    if is_done && cleanup.is_ok() {
+                        super::unconcluded::wait(daemon, id).await;
+                    }
                     let differences = differences::settled(daemon).await?;
                     super::report::side_effects::add_to(&mut full, daemon).await;
                     return Ok(End::Over { full: Box::new(full), verdict, differences, cleanup });

@@ -37,6 +37,7 @@ mod restore;
 mod stale_definitions;
 mod status;
 mod tracker;
+mod unconcluded;
 mod validate;
 mod vms;
 mod web;

@@ -2,6 +2,8 @@
 # On any host, following an evacuation succeeds only once the source has undefined its VMs.
 # A definition that is left there does not stand for the VM.
 . "$(dirname "$0")/../lib/case.sh"
+# shellcheck source-path=SCRIPTDIR source=../lib/operations.sh
+. "$lib/operations.sh"
 lab_up A=a1 B=b1
 local_vm a1 web
 write_noise a1 web
@@ -30,3 +32,17 @@ for host in a1 b1; do
     eventually says $host vms 'map(.host) | sort == ["a1", "b1"]'
     expect_refusal 'at site B itself' lifeboat_at $host protect web --to B
 done
+
+echo "== it ends only once the destination has cleaned up, so that the next command is accepted"
+tiny_vm a1 db
+protect_once a1 B db
+hold b1 conclude
+lab spawn a1 evacuate -- "$LB" evacuate --from A --to B --vm db --yes
+await_held b1 conclude
+eventually expect_only_at b1 db running
+eventually says a1 report '.evacuation.state == "done"'
+sleep 3
+expect_exit 1 test -e "$(host_path a1 /spawn/evacuate.exit)"
+release b1 conclude
+expect_spawned_exit a1 evacuate 0
+lifeboat protect db --wait

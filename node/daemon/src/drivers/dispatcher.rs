@@ -1,13 +1,16 @@
 //! Routes each [request](super::requests) to the service that it is for.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::BoxFuture;
+use lifeboat_protocol::{Node, VmId};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{
     authority::{self, Need},
+    hypervisor::convert,
     measure::{self, Measurer},
     policies::{self, Policies},
     preflight::Checker,
@@ -31,11 +34,40 @@ pub(crate) struct Dispatcher {
 pub(crate) const COMMAND: &str = "command";
 /// The name of the request for the migrated VMs that a host has yet to undefine.
 pub(crate) const STALE_DEFINITIONS: &str = "stale_definitions";
+/// The name of the request for [`Unconcluded`].
+pub(crate) const UNCONCLUDED: &str = "unconcluded";
+
+/// A host's VMs, as far as the end of their migrations depends on it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Unconcluded {
+    /// Those with a migration, in or out, that the protocol or the driver has yet to end.
+    pub(crate) migrating: BTreeSet<VmId>,
+    /// Those that it lists.
+    pub(crate) present: BTreeSet<VmId>,
+}
 
 pub(crate) struct Oversight {
     pub(crate) trust: tokio::sync::watch::Receiver<crate::config::access::Trust>,
     /// The commands that other hosts report, each with that host's name.
     pub(crate) commands: tokio::sync::mpsc::Sender<(String, Value)>,
+}
+
+impl Dispatcher {
+    async fn unconcluded(&self) -> Unconcluded {
+        let read = |node: &Node, now| {
+            let me = node.directory().name(node.id());
+            let own = node.vms_view(now).into_iter().filter(|it| it.host == me);
+            let departures = node.departures().all().map(|it| it.id.vm);
+            Unconcluded {
+                migrating: departures.chain(node.arrivals().all().map(|it| it.id.vm)).collect(),
+                present: own.map(|it| it.vm.vm.id).collect(),
+            }
+        };
+        let mut answer = self.decider.read(read).await;
+        let of_driver = self.policies.hypervisor.preflight().map(|it| it.unconcluded());
+        answer.migrating.extend(of_driver.into_iter().flatten().map(convert::vm_id));
+        answer
+    }
 }
 
 impl Handler for Dispatcher {
@@ -77,6 +109,7 @@ impl Handler for Dispatcher {
                 Some(STALE_DEFINITIONS) => {
                     Ok(self.decider.read(|node, _| json!(node.stale_definitions())).await)
                 }
+                Some(UNCONCLUDED) => Ok(json!(self.unconcluded().await)),
                 Some(name @ measure::SERVICE) => {
                     self.measurer.serve(&config, from, body::decode(me, &request[name])?).await
                 }

@@ -7,6 +7,7 @@ mod restore;
 mod restored;
 pub(super) mod select;
 mod stale_definitions;
+mod unconcluded;
 pub(super) mod way_back;
 
 use lifeboat_protocol::message::VmState;
@@ -32,6 +33,7 @@ impl Handler<'_> {
             }
             SteeringRequest::WayBack { vms } => self.check_way_back(vms),
             SteeringRequest::StaleDefinitions { id } => self.stale_definitions(&id),
+            SteeringRequest::Unconcluded { id } => self.unconcluded(&id),
             SteeringRequest::DisksAtRisk { id } => self.disks_at_risk(&id),
             SteeringRequest::FailedRestarts { id } => self.failed_restarts(&id),
             SteeringRequest::HostsWithoutSurvives {} => self.hosts_without_survives(),

@@ -16,7 +16,7 @@ use crate::{
             raw,
         },
         disks::retired,
-        durable,
+        durable, hold,
         host::{Host, homes},
         needs,
         records::arrival::Absence,
@@ -41,6 +41,7 @@ pub(crate) async fn conclude(
             .map_err(|failure| refused(what, failure.to_string()));
     }
     let work = move |migrations: &Arc<Migrations>, connection: &Connect| {
+        hold::at("conclude");
         migrations.host.activity.incoming.stop(vm);
         migrations.host.records.check(vm)?;
         if let Some(record) =
