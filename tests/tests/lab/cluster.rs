@@ -265,12 +265,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until a guest is about half way, and gives its name, and the hosts at both ends.
-    pub(crate) fn mid_move(&self) -> anyhow::Result<(String, String, String)> {
-        self.on_its_way(None, 7)
-    }
-
-    /// Waits until less than so many tenths of this guest, or of any, are left to be sent, and gives the same.
+    /// Waits until less than so many tenths of this guest, or of any, are left to be sent. Gives its name, and the hosts
+    /// at both ends.
     pub(crate) fn on_its_way(
         &self,
         guest: Option<&str>,

@@ -35,6 +35,8 @@ use scenarios::Scenario;
 
 /// What the WAN carries, as daemons are told.
 const CAPACITY: &str = "200Mbit/s";
+/// The same, for the lab.
+const RATE: &str = "200mbit";
 const GUESTS: [&str; 6] = ["g1", "g2", "g3", "g4", "g5", "g6"];
 
 fn main() -> ExitCode {
@@ -122,7 +124,7 @@ fn run_in_turn<'a>(
 
 fn set_up(disk: &[&str]) -> anyhow::Result<Cluster> {
     let began = Instant::now();
-    let lab = Lab::up(&[("A", &["a1", "a2"]), ("B", &["b1", "b2"])], "200mbit", "20ms")?;
+    let lab = Lab::up(&[("A", &["a1", "a2"]), ("B", &["b1", "b2"])], RATE, "20ms")?;
     let cluster = Cluster::start(lab, CAPACITY)?;
     let guest = |name| Guest { name, memory_mib: 96, dirty_mb_per_sec: 1 };
     guests::boot(&cluster, &GUESTS.map(guest), disk)?;

@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::{PATIENCE, cluster::Cluster, verdict, wait::until};
+use crate::{PATIENCE, RATE, cluster::Cluster, verdict, wait::until};
 
 const WITHIN: Duration = Duration::from_secs(150);
 
 /// The guest that is on its way runs on where it is, and leaves with the others later.
 pub(super) fn aborted_and_started_again(cluster: &mut Cluster) -> anyhow::Result<()> {
     super::all_current(cluster)?;
+    super::set_rate(cluster, super::SLOW_RATE)?;
     let first = cluster.evacuate()?;
-    // Early: one that switches over already would arrive.
     let (guest, source, _) = cluster.on_its_way(None, 10)?;
     cluster.lifeboat(&source, &["cancel", &first, "--abort"])?;
+    super::set_rate(cluster, RATE)?;
     let runs_there = vec![(source.clone(), "running".to_owned())];
     until(&format!("{guest} is at {source} alone"), PATIENCE, || {
         let copies = verdict::everywhere(cluster)?.remove(&guest);

@@ -17,23 +17,27 @@ const WITHIN: Duration = Duration::from_secs(150);
 pub(super) fn link_cut(cluster: &mut Cluster) -> anyhow::Result<()> {
     let events = Events::of(cluster, &cluster.lab.hosts_of(&cluster.away()))?;
     let mut moving = String::new();
-    let report = super::evacuate(cluster, WITHIN, false, |cluster, _| {
-        let mut scissors = Scissors::new(&cluster.lab)?;
-        let (guest, source, _) = cluster.mid_move()?;
-        scissors.cut()?;
-        let sent = |cluster: &Cluster| processed(cluster, &source, &guest);
-        let before = sent(cluster)?;
-        thread::sleep(OUTAGE);
-        let after = sent(cluster)?;
-        scissors.heal()?;
-        println!(
-            "   the link was cut for {} s while {guest} was half way: QEMU had sent {before} before \
+    let report = super::evacuate_disturbing_one(
+        cluster,
+        WITHIN,
+        false,
+        |cluster, guest, source, _| {
+            let mut scissors = Scissors::new(&cluster.lab)?;
+            scissors.cut()?;
+            let sent = |cluster: &Cluster| processed(cluster, &source, &guest);
+            let before = sent(cluster)?;
+            thread::sleep(OUTAGE);
+            let after = sent(cluster)?;
+            scissors.heal()?;
+            println!(
+                "   the link was cut for {} s while {guest} was half way: QEMU had sent {before} before \
              and {after} at its end",
-            OUTAGE.as_secs()
-        );
-        moving = guest;
-        Ok(())
-    })?;
+                OUTAGE.as_secs()
+            );
+            moving = guest;
+            Ok(())
+        },
+    )?;
     let attempts = verdict::attempts(&report);
     let starts = events
         .stream

@@ -53,8 +53,7 @@ pub(super) fn initiator_killed(cluster: &mut Cluster) -> anyhow::Result<()> {
 
 /// The libvirtd of a destination is killed while a guest is half way to it.
 pub(super) fn destination_libvirtd_killed(cluster: &mut Cluster) -> anyhow::Result<()> {
-    super::evacuate(cluster, WITHIN, true, |cluster, _| {
-        let (guest, _, destination) = cluster.mid_move()?;
+    super::evacuate_disturbing_one(cluster, WITHIN, true, |cluster, guest, _, destination| {
         restart_libvirtd(cluster, &destination)?;
         println!("   {destination}'s libvirtd was killed while {guest} was half way");
         Ok(())
@@ -64,8 +63,7 @@ pub(super) fn destination_libvirtd_killed(cluster: &mut Cluster) -> anyhow::Resu
 
 /// The libvirtd of a source is killed while a guest is half way from it.
 pub(super) fn source_libvirtd_killed(cluster: &mut Cluster) -> anyhow::Result<()> {
-    super::evacuate(cluster, WITHIN, true, |cluster, _| {
-        let (guest, source, _) = cluster.mid_move()?;
+    super::evacuate_disturbing_one(cluster, WITHIN, true, |cluster, guest, source, _| {
         restart_libvirtd(cluster, &source)?;
         println!("   {source}'s libvirtd was killed while {guest} was half way");
         Ok(())
@@ -114,13 +112,17 @@ fn carrier_killed(
     cluster: &mut Cluster,
     whose: fn(String, String) -> String,
 ) -> anyhow::Result<()> {
-    let report = super::evacuate(cluster, WITHIN, false, |cluster, _| {
-        let (guest, source, destination) = cluster.mid_move()?;
-        let host = whose(source, destination);
-        cluster.kill_carrier(&host)?;
-        println!("   {host}'s carrier was killed while {guest} was half way");
-        Ok(())
-    })?;
+    let report = super::evacuate_disturbing_one(
+        cluster,
+        WITHIN,
+        false,
+        |cluster, guest, source, destination| {
+            let host = whose(source, destination);
+            cluster.kill_carrier(&host)?;
+            println!("   {host}'s carrier was killed while {guest} was half way");
+            Ok(())
+        },
+    )?;
     let again = report["arrived"]
         .as_array()
         .into_iter()

@@ -19,7 +19,9 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
-use crate::{GUESTS, PATIENCE, cluster::Cluster, guests, shares::Meter, verdict, wait::until};
+use crate::{
+    GUESTS, PATIENCE, RATE, cluster::Cluster, guests, shares::Meter, verdict, wait::until,
+};
 
 pub(crate) type Scenario = fn(&mut Cluster) -> anyhow::Result<()>;
 
@@ -44,6 +46,8 @@ pub(crate) const ALL: &[(&str, Scenario)] = &[
     ("paused-and-shut-off", at_rest::paused_and_shut_off),
 ];
 
+/// A guest then needs over half a minute, so it cannot arrive before the fault that is meant for it.
+const SLOW_RATE: &str = "8mbit";
 const WITH_ALL_GUESTS: usize = 5;
 /// Enough for one guest that a fault hits, one beside it and one that waits.
 const FEW_GUESTS: usize = 3;
@@ -126,7 +130,26 @@ fn evacuate(
     })
 }
 
-/// The same, where `disturb` returns the guests whose arrivals it has erased from the journals.
+/// The same, where `disturb` gets a guest that is on its way, its source and its destination.
+fn evacuate_disturbing_one(
+    cluster: &mut Cluster,
+    within: Duration,
+    lossless: bool,
+    disturb: impl FnOnce(&Cluster, String, String, String) -> anyhow::Result<()>,
+) -> anyhow::Result<Value> {
+    set_rate(cluster, SLOW_RATE)?;
+    evacuate(cluster, within, lossless, |cluster, _| {
+        let (guest, source, destination) = cluster.on_its_way(None, 9)?;
+        disturb(cluster, guest, source, destination)?;
+        set_rate(cluster, RATE)
+    })
+}
+
+fn set_rate(cluster: &Cluster, rate: &str) -> anyhow::Result<()> {
+    cluster.lab.run(&["wan", "set", "--rate", rate]).map(drop)
+}
+
+/// Like [`evacuate`], where `disturb` returns the guests whose arrivals it has erased from the journals.
 fn evacuate_forgetting(
     cluster: &mut Cluster,
     within: Duration,

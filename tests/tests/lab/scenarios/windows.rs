@@ -27,42 +27,66 @@ const RESTART: Duration = Duration::from_secs(1);
 /// The state of a source after [`LOCKED_OUT`].
 const RESUME_FAILED: &str = "paused (api error)";
 
-/// The link is cut when the guest is paused, with data in flight, and at moments after that: the
-/// guest runs on at the source within seconds, or is complete at the destination already.
+/// The link is cut when a guest is paused: it runs on at the source within seconds, or is complete at the destination
+/// already.
 pub(super) fn cut_while_paused(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let offsets_ms = [0, 30, 150];
+    cut_with_data_in_flight(cluster)?;
+    // These may come before or after the last byte.
     super::evacuate(cluster, WITHIN, false, |cluster, _| {
         let events = Events::of(cluster, &cluster.lab.hosts_of(&cluster.home))?;
         let mut scissors = Scissors::new(&cluster.lab)?;
-        let mut thawed = 0;
-        for offset_ms in offsets_ms {
+        for offset_ms in [0, 30, 150] {
             let paused = next(&events, PAUSED)?;
             thread::sleep(Duration::from_millis(offset_ms));
-            scissors.cut()?;
-            let cut = Instant::now();
-            let ran_on = events.next("the guest runs on", OUTAGE + THAW_WITHIN, |event| {
-                event.guest == paused.guest
-                    && (event.what.starts_with(RAN_ON)
-                        || event.what.starts_with(LOCKED_OUT)
-                        || event.what.starts_with("Stopped Migrated"))
-            })?;
-            let after = ran_on.at.saturating_duration_since(cut);
-            println!(
-                "   {} cut {offset_ms} ms after its pause: {} at {} {} ms later",
-                paused.guest,
-                ran_on.what,
-                ran_on.host,
-                after.as_millis()
-            );
-            thawed += u32::from(ran_on.what.starts_with(RAN_ON));
-            ensure!(after < THAW_WITHIN, "{} stood still for too long", paused.guest);
-            thread::sleep(OUTAGE.saturating_sub(cut.elapsed()));
-            scissors.heal()?;
+            cut_after(&paused, &events, &mut scissors)?;
         }
-        ensure!(thawed > 0, "no cut came early enough to catch data in flight");
         Ok(())
     })
     .map(drop)
+}
+
+fn cut_with_data_in_flight(cluster: &mut Cluster) -> anyhow::Result<()> {
+    const GUEST: &str = "patient";
+    let sources = cluster.lab.hosts_of(&cluster.home);
+    // All of its memory fits into the pause that it allows, so it is paused with over ten seconds of data left.
+    let pause = ["--max-downtime-ms", "120000", "--max-downtime-escalated-ms", "120000"];
+    let options = [&["--memory", "448", "--fill", "320"][..], &pause].concat();
+    super::boot_one_more(cluster, &sources[0], GUEST, &options)?;
+    let events = Events::of(cluster, &sources)?;
+    super::evacuate(cluster, WITHIN, false, |cluster, _| {
+        let mut scissors = Scissors::new(&cluster.lab)?;
+        let paused =
+            events.next(PAUSED, WITHIN, |it| it.guest == GUEST && it.what.starts_with(PAUSED))?;
+        let end = cut_after(&paused, &events, &mut scissors)?;
+        ensure!(end.what.starts_with(RAN_ON), "{GUEST} did not run on: {}", end.what);
+        Ok(())
+    })?;
+    super::end_one(cluster, GUEST)
+}
+
+/// Cuts the link for an [`OUTAGE`]. Returns the event that has ended the guest's pause.
+fn cut_after(paused: &Event, events: &Events, scissors: &mut Scissors) -> anyhow::Result<Event> {
+    scissors.cut()?;
+    let cut = Instant::now();
+    let end = events.next("the guest runs on", OUTAGE + THAW_WITHIN, |event| {
+        event.guest == paused.guest
+            && (event.what.starts_with(RAN_ON)
+                || event.what.starts_with(LOCKED_OUT)
+                || event.what.starts_with("Stopped Migrated"))
+    })?;
+    let after = end.at.saturating_duration_since(cut);
+    println!(
+        "   {} cut {} ms after its pause: {} at {} {} ms later",
+        paused.guest,
+        cut.duration_since(paused.at).as_millis(),
+        end.what,
+        end.host,
+        after.as_millis()
+    );
+    ensure!(after < THAW_WITHIN, "{} stood still for too long", paused.guest);
+    thread::sleep(OUTAGE.saturating_sub(cut.elapsed()));
+    scissors.heal()?;
+    Ok(end)
 }
 
 /// The link is cut when the copy is complete and before its source knows: libvirt by itself then

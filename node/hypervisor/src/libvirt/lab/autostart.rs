@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use tokio::time::sleep;
 
-use super::{DEADLINE, FAST, Lab, SLOW, ended, guest, output_of, under_way, virsh};
+use super::{DEADLINE, FAST, Lab, ended, guest, output_of, under_way, virsh};
 use crate::{Copy, Hypervisor, VmId, libvirt::host::autostart};
 
 #[tokio::test]
@@ -12,7 +12,7 @@ use crate::{Copy, Hypervisor, VmId, libvirt::host::autostart};
 async fn autostart_is_off_during_a_move_and_on_again_wherever_the_vm_runs() {
     let (mut lab, vm, off) = (Lab::open().await, guest(15), guest(12));
     virsh(&["autostart", &vm.to_string()]);
-    let relay = lab.begin(vm, SLOW).await;
+    let relay = lab.begin_stalling(lab.order(vm)).await;
     under_way(&lab.source, vm).await;
     assert!(!starts_with(&[], vm), "a host that boots again would start a second one");
     lab.source.abort(vm).await.unwrap();
@@ -41,7 +41,7 @@ async fn autostart_is_off_during_a_move_and_on_again_wherever_the_vm_runs() {
 async fn a_vm_that_ended_while_it_moved_has_its_autostart_again_once_it_is_known_to_stay() {
     let (mut lab, vm) = (Lab::open().await, guest(19));
     virsh(&["autostart", &vm.to_string()]);
-    let _relay = lab.begin(vm, SLOW).await;
+    let _relay = lab.begin_stalling(lab.order(vm)).await;
     under_way(&lab.source, vm).await;
     lab.source.restore(vm).await.unwrap();
     assert!(!starts_with(&[], vm), "it moves");

@@ -2,8 +2,8 @@
 
 use std::{fs, path::Path};
 
-use super::{Lab, SLOW, destination_root, ended, guest, under_way};
-use crate::{Copy, Hypervisor};
+use super::{Lab, destination_root, ended, guest, under_way};
+use crate::{Copy, Hypervisor, MigrationOrder};
 
 const IMAGE: &str = "/var/lib/libvirt/images/d16.img";
 
@@ -24,7 +24,7 @@ async fn half_an_image_is_removed_unless_it_was_there_before() {
 
 async fn fail_half_way(lab: &mut Lab, image: &Path) {
     let vm = guest(16);
-    let relay = lab.begin_with(vm, SLOW, true).await;
+    let relay = lab.begin_stalling(MigrationOrder { copy_storage: true, ..lab.order(vm) }).await;
     under_way(&lab.source, vm).await;
     assert!(image.exists());
     let socket = lab.destination_directory.join(format!("{vm}-n"));

@@ -109,6 +109,18 @@ impl Lab {
         relay
     }
 
+    /// Begins a migration that cannot end before [`Relay::go_on`].
+    async fn begin_stalling(&self, order: MigrationOrder) -> Relay {
+        let (vm, copy_storage) = (order.vm, order.copy_storage);
+        let near = self.source.source_channels(&self.source_directory, vm, copy_storage);
+        let far =
+            self.destination.destination_channels(&self.destination_directory, vm, copy_storage);
+        self.destination.prepare_arrival(vm, &far).await.unwrap();
+        let relay = Relay::stalling(&near, &far, SLOW).unwrap();
+        self.source.begin(MigrationOrder { channels: near, ..order }).await.unwrap();
+        relay
+    }
+
     /// An order through the relay, without storage.
     fn order(&self, vm: VmId) -> MigrationOrder {
         MigrationOrder {
@@ -223,11 +235,12 @@ async fn a_move_arrives_paused_and_runs_once_the_source_is_gone() {
     assert_eq!(described.memory, 128 << 20);
     assert_eq!((described.policy.priority, described.policy.group.as_deref()), (90, Some("web")));
 
-    let _relay = lab.begin(vm, SLOW).await;
+    let mut relay = lab.begin_stalling(lab.order(vm)).await;
     assert!(lab.source.is_leaving(vm).await.unwrap());
     under_way(&lab.source, vm).await;
     assert_eq!(lab.destination.look(vm).await.unwrap(), Copy::Incoming);
     assert!(lab.destination.resume(vm).await.is_err(), "what still arrives is not resumed");
+    relay.go_on();
     expect(&mut lab.source_events, &HypervisorEvent::GuestPaused(vm)).await;
     let paused = Instant::now();
     expect(&mut lab.source_events, &HypervisorEvent::ProcessExited(vm)).await;
@@ -241,7 +254,7 @@ async fn a_move_arrives_paused_and_runs_once_the_source_is_gone() {
 #[ignore = "needs the lab"]
 async fn a_move_that_is_given_up_leaves_the_guest_where_it_was() {
     let (mut lab, vm) = (Lab::open().await, guest(1));
-    let _relay = lab.begin(vm, SLOW).await;
+    let _relay = lab.begin_stalling(lab.order(vm)).await;
     under_way(&lab.source, vm).await;
     assert_eq!(told_to_qemu(vm, "avail-switchover-bandwidth"), 11 << 20);
     assert_eq!(told_to_qemu(vm, "downtime-limit"), 260, "the share is a little more than that");
@@ -285,7 +298,7 @@ async fn a_guest_is_not_paused_for_longer_than_it_may_be() {
 #[ignore = "needs the lab"]
 async fn a_cut_during_the_copy_leaves_the_guest_where_it_was() {
     let (mut lab, vm) = (Lab::open().await, guest(2));
-    let relay = lab.begin(vm, SLOW).await;
+    let relay = lab.begin_stalling(lab.order(vm)).await;
     under_way(&lab.source, vm).await;
     relay.cut();
     lab.settle_after_a_cut(vm).await;
@@ -296,10 +309,13 @@ async fn a_cut_during_the_copy_leaves_the_guest_where_it_was() {
 #[ignore = "needs the lab"]
 async fn a_cut_while_the_guest_is_paused_leaves_one_guest() {
     let (mut lab, vm) = (Lab::open().await, guest(3));
-    let relay = lab.begin(vm, SLOW).await;
+    // All of its memory fits into this pause, which therefore begins before the relay stalls.
+    let relay =
+        lab.begin_stalling(MigrationOrder { max_downtime_ms: 60_000, ..lab.order(vm) }).await;
     expect(&mut lab.source_events, &HypervisorEvent::GuestPaused(vm)).await;
     relay.cut();
     lab.settle_after_a_cut(vm).await;
+    assert_eq!(lab.source.look(vm).await.unwrap(), Copy::Running);
 }
 
 #[tokio::test]
@@ -316,7 +332,7 @@ async fn a_cut_at_the_arrival_leaves_one_guest() {
 #[ignore = "needs the lab"]
 async fn a_driver_that_starts_anew_adopts_the_move_under_way() {
     let (mut lab, vm) = (Lab::open().await, guest(5));
-    let _relay = lab.begin(vm, SLOW).await;
+    let mut relay = lab.begin_stalling(lab.order(vm)).await;
     let anew = LibvirtHypervisor::connect(LibvirtConfig::default());
     lab.source_events = anew.events().into();
     lab.source = anew;
@@ -326,6 +342,7 @@ async fn a_driver_that_starts_anew_adopts_the_move_under_way() {
     assert_eq!(progress.switchover_bandwidth, Some(told_to_qemu(vm, "avail-switchover-bandwidth")));
     let refused = lab.source.begin(lab.order(vm)).await;
     assert!(matches!(refused, Err(HypervisorError::Refused { .. })), "{refused:?}");
+    relay.go_on();
     lab.hand_over(vm).await;
     assert_eq!(ended(&mut lab.source_events, vm).await, Ok(()));
 }
@@ -363,7 +380,7 @@ async fn a_definition_moves_and_disks_travel() {
 #[ignore = "needs the lab"]
 async fn a_guest_paused_on_purpose_runs_again_when_its_move_fails() {
     let (mut lab, vm) = (Lab::open().await, guest(8));
-    let relay = lab.begin(vm, SLOW).await;
+    let relay = lab.begin_stalling(lab.order(vm)).await;
     under_way(&lab.source, vm).await;
     lab.source.pause(vm).await.unwrap();
     expect(&mut lab.source_events, &HypervisorEvent::GuestPaused(vm)).await;

@@ -14,7 +14,7 @@ const MEMORY: u64 = 128 << 20;
 #[ignore = "needs the lab"]
 async fn a_guest_that_its_owner_pauses_stays_paused_and_arrives_paused() {
     let (mut lab, vm) = (Lab::open().await, guest(17));
-    let relay = lab.begin(vm, SLOW).await;
+    let relay = lab.begin_stalling(lab.order(vm)).await;
     under_way(&lab.source, vm).await;
     virsh(&["suspend", &vm.to_string()]);
     let end = ended(&mut lab.source_events, vm).await;

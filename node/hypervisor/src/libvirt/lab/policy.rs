@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Lab, SLOW, ended, expect, guest, output_of, under_way, virsh};
+use super::{Lab, ended, expect, guest, output_of, under_way, virsh};
 use crate::{
     Hypervisor, HypervisorError, HypervisorEvent, Vm, VmId, libvirt::api::domain_xml::NAMESPACE,
     policy::StoredPolicy,
@@ -66,7 +66,7 @@ async fn a_policy_changes_in_every_definition_and_keeps_the_rest() {
     lab.change(vm, json!({ "post_copy": null })).await.unwrap();
     virsh(&["define", definition]);
 
-    let _relay = lab.begin(vm, SLOW).await;
+    let _relay = lab.begin_stalling(lab.order(vm)).await;
     under_way(&lab.source, vm).await;
     let refused = lab.change(vm, json!({ "priority": 1 })).await.unwrap_err().to_string();
     assert!(refused.contains("it is migrating"), "{refused}");
