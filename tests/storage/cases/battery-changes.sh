@@ -28,8 +28,7 @@ finish() { # VM
     lifeboat cancel "$(lifeboat report --json | jq -r .evacuation.id)"
     virsh_at b1 destroy "$1"
     # The cancellation holds until the daemon has seen steady mains for evacuate_after.
-    eventually says a1 status '.power.a1.on_battery == false'
-    sleep 5
+    eventually on a1 jq -e '.data == null' /run/lifeboat/outage.json
 }
 
 begin ample 600
@@ -55,7 +54,9 @@ discharge_until has_left 90
 lifeboat plan --from A --to B --json >"$WORK/plan.json"
 expect_json plan '.restarted != []'
 ups OL
+# The time passes at which it would have been restarted.
 sleep 40
+expect_state a1 mains-returns running
 lab wan set --rate 400mbit
 eventually all_run_at b1 mains-returns
 expect_live b1 mains-returns

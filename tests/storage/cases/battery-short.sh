@@ -34,6 +34,8 @@ expect_equal "VMs with autostart" "$(virsh_at b1 list --autostart --name | xargs
 
 echo "== the source returns, and holds the replicas"
 boot_host a1
-eventually lifeboat_at b1 protect db --wait
+await_contact a1 b1
+await_replica b1 db
+lifeboat_at b1 protect db --wait
 expect_state a1 db ''
 expect_starts a1 db 1

@@ -49,7 +49,8 @@ lifeboat report || true
 lifeboat cancel "$(jq -r .evacuation.id "$WORK/report.json")"
 eventually expect_only_at a1 refused running
 eventually expect_no_output lifeboat-trial on b1 ls -A "$IMAGES"
-eventually lifeboat protect refused --wait
+await_rest a1 refused
+lifeboat protect refused --wait
 has_mark b1 "$(replica_file b1 refused.qcow2)" 7
 
 echo '== the report remembers a failed restart of a VM that has arrived'

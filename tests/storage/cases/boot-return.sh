@@ -44,7 +44,8 @@ has_mark b1 "$(replica_file b1 kept.qcow2)" 8
 # A round may have followed its boot.
 (expect_marks b1 kept '7 8') 2>/dev/null || expect_marks b1 kept '7 8 8'
 mark a1 kept 9
-eventually lifeboat protect kept --wait
+await_rest a1 kept
+lifeboat protect kept --wait
 has_mark b1 "$(replica_file b1 kept.qcow2)" 9
 
 echo '== the next restart'
@@ -58,5 +59,5 @@ eventually has_no_overlay b1 kept
 expect_bootable b1 kept 9
 expect_equal "the first point" "$(exported_mark b1 kept --at "$(points_at b1 kept | sed -n 1p)")" 7
 mark b1 kept 10
-eventually lifeboat_at b1 protect kept --wait
+lifeboat_at b1 protect kept --wait
 has_mark a1 "$(replica_file a1 kept.qcow2)" 10

@@ -13,7 +13,7 @@ virsh_at a1 define "$WORK/second.xml"
 join_cluster
 eventually is_current a1
 lifeboat policy silent --ready tcp:7
-lifeboat policy first --after silent --ready-timeout 25s
+lifeboat policy first --after silent --ready-timeout 10m
 
 evacuate_in_background() { # VM
     lab spawn a1 "$1" -- "$LB" evacuate --from A --to B --vm "$1" --restart always --deadline 10s --yes
@@ -35,6 +35,10 @@ is_ruled_out() {
 eventually is_ruled_out
 
 echo '== the wait ends'
+# A handover that takes over 10 s would otherwise count as unconfirmed.
+sleep 12
+expect_only_at b1 first 'shut off'
+virsh_at a1 destroy silent
 expect_end first 0
 expect_only_at b1 first running
 expect_no_output handover-unconfirmed cat "$(host_path a1 /spawn/first.log)"

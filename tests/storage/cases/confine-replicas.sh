@@ -29,7 +29,7 @@ edit_config b1 '/^quota/d'
 # The source overwrites its disk, asks for no history, and then for no replica.
 for byte in 1 2 3; do
     write_live a1 db $byte
-    eventually lifeboat protect db --keep-recent 0 --keep-space 1MiB --wait
+    lifeboat protect db --keep-recent 0 --keep-space 1MiB --wait
 done
 expect_refusal 'no longer protected, but b1 keeps' lifeboat unprotect db --yes
 has_first() { expect_equal "the first point" "$(point_contents b1 db "$first")" "$content"; }

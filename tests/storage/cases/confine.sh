@@ -52,7 +52,7 @@ expect_only_at a1 arguments running
 
 # Its data still gets there, and cannot be booted.
 write_live a1 arguments 7
-eventually expect_refusal qemu:commandline lifeboat protect arguments --wait
+expect_refusal qemu:commandline lifeboat protect arguments --wait
 expect_no_output RECOVERABLE echo "$(lifeboat plan --from A --to B || true)"
 has_write b1 "$(replica_file b1 arguments.qcow2)" 7
 expect_refusal qemu:commandline lifeboat recover --test arguments

@@ -14,7 +14,8 @@ lifeboat policy db --address 192.0.2.10/24 --ready tcp:7
 lifeboat evacuate --from A --to B --yes
 lifeboat restore --yes
 protect_once a1 B db
-eventually lifeboat doctor --measure
+measure_link
+eventually lifeboat doctor
 
 coproc pages { "$browser" --watch "$(host_path a1 /run/lifeboat/lifeboat.sock)" "$(host_path b1 /run/lifeboat/lifeboat.sock)"; }
 exec {ask}>&"${pages[1]}" {answers}<&"${pages[0]}"
@@ -44,6 +45,8 @@ recover_at b1 --from A
 eventually shows b1 '#survival-vms' 'db b1 bad: lost bad: lost'
 boot_host a1
 guest_bridge a1 1
-eventually lifeboat_at b1 protect db --wait
+await_contact
+await_replica b1 db
+lifeboat_at b1 protect db --wait
 both_show '#survival-vms' 'db b1 .* recovers on a1'
 both_show '#freshness' Live

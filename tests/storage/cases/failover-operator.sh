@@ -30,20 +30,24 @@ expect_no_lease() {
     expect_history_stays "$(takeover_s)" db "$history"
     lab wan heal
     await_cluster
-    eventually lifeboat protect db --wait
+    await_replica a1 db
+    lifeboat protect db --wait
 }
 
 echo '== refusals'
 expect_refusal arbiter enable_failover a1 db --max-data-loss 1m
 join_arbiter c1
-eventually expect_refusal watchdog enable_failover a1 db --max-data-loss 1m
+eventually says a1 failover '.arbiter != null'
+eventually has_standby a1 db b1
+expect_refusal watchdog enable_failover a1 db --max-data-loss 1m
 start_watchdog a1
-eventually expect_refusal --operator-key lifeboat failover enable db --max-data-loss 1m --yes
+await_watchdogs a1
+expect_refusal --operator-key lifeboat failover enable db --max-data-loss 1m --yes
 expect_refusal --yes signed a1 failover enable db --max-data-loss 1m
 says a1 failover '.vms == [] and .lease_s == 12 and .paused == false'
 
 echo '== --report-only'
-eventually enable_failover a1 db --max-data-loss 1m --report-only
+enable_failover a1 db --max-data-loss 1m --report-only
 expect_shown b1 reporting 0
 expect_no_lease
 has_event b1 'db.*would|would.*db'

@@ -20,7 +20,8 @@ history='start a1'
 # Waits for a new recovery point, and for the failover to be armed.
 await_calm() { # HOST TO
     await_cluster
-    eventually lifeboat_at "$1" protect db --wait
+    await_replica "$1" db
+    lifeboat_at "$1" protect db --wait
     await_armed db "$1" "$2"
     expect_history db "$history"
 }
@@ -103,7 +104,7 @@ await_calm a1 b1
 
 echo '== all links fail'
 written=$(last_write db vda)
-eventually lifeboat protect db --wait
+lifeboat protect db --wait
 lab wan cut --to A
 history+=', stop a1'
 eventually expect_history db "$history"

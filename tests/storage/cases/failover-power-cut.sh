@@ -12,6 +12,8 @@ use_tripwire
 start_watchdog a1 b1
 failover_cluster
 join_arbiter c1
+eventually says a1 failover '.arbiter != null'
+await_watchdogs a1
 # Larger than a failover's number of syncs.
 NEVER=100000
 count=0
@@ -20,7 +22,8 @@ lose_site() { # SYNC
     vm=vm$((++count))
     protected_vms a1 "$vm"
     mark_replicated a1 "$vm" 2
-    eventually enable_failover a1 "$vm" --max-data-loss 5m
+    eventually has_standby a1 "$vm" b1
+    enable_failover a1 "$vm" --max-data-loss 5m
     settle
     blackout a1
     arm b1 "$1"
@@ -29,9 +32,11 @@ lose_site() { # SYNC
 has_stopped() { tripped b1 || [[ $(state b1 "$vm") == running ]]; }
 
 # After its boot, the host may lack the proof for a failover. An operator then recovers the VM.
-is_recovered() {
-    [[ $(state b1 "$vm") == running ]] || lifeboat_at b1 recover "$vm" --from A --source-is-off
-    runs_with b1 "$vm" 2
+finish_recovery() {
+    eventually can_recover b1 a1
+    # The daemon may resume or begin the failover at any moment, and then refuses a second recovery.
+    [[ $(state b1 "$vm") == running ]] || lifeboat_at b1 recover "$vm" --from A --source-is-off || true
+    eventually runs_with b1 "$vm" 2
 }
 
 runs_once() {
@@ -49,8 +54,9 @@ check_and_remove() {
     expect_no_output twice cat "$INSTANCES"
     read -r home _ <"$WORK/copies"
     echo "$vm: $(history_of "$vm")"
-    eventually lifeboat_at "$home" failover disable "$vm"
-    eventually lifeboat_at "$home" unprotect "$vm" --yes
+    await_rest "$home" "$vm"
+    lifeboat_at "$home" failover disable "$vm"
+    lifeboat_at "$home" unprotect "$vm" --yes
     virsh_at "$home" destroy "$vm"
     virsh_at "$home" undefine "$vm"
 }
@@ -71,7 +77,7 @@ for step in ${STEPS:-$steps}; do
     disarm b1
     if ((step % 2)); then
         boot_host b1
-        eventually is_recovered
+        finish_recovery
         boot_host a1
     else
         boot_host a1

@@ -41,7 +41,9 @@ start_daemon a1
 eventually expect_history db 'start a1, stop a1'
 
 echo '== and succeeds once the VM is released'
-eventually lifeboat unfence db --yes
+eventually can_recover a1 b1
+eventually is_fenced a1 db .
+lifeboat unfence db --yes
 eventually expect_state a1 db running
 stop_daemon a1
 lifeboat cleanup

@@ -67,10 +67,13 @@ expect_json plan "[.vms[] | select(.to != null)] | length == ${#source[@]}"
 for host in "${HOSTS[@]}"; do install_gate "$host"; done
 expect_exit 0 lifeboat doctor
 
+# One VM of each host cannot leave before the initiator is killed.
+lifeboat policy cloud-running mixed-running --migrate never
 start_evacuation
 eventually has_arrivals
 lab kill a1 lifeboat KILL
-[[ -n $(vms_at a1) && -n $(vms_at a2) ]] || fail "the initiator was killed too late"
+policy a1 cloud-running '<policy/>'
+policy a2 mixed-running '<policy/>'
 # The other host finishes without the initiator. The initiator's own VMs need its daemon back.
 eventually is_empty a2
 start_daemon a1

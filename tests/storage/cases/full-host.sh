@@ -46,8 +46,9 @@ lifeboat_at b1 cancel "$operation" || true
 eventually says b1 status '[.operations[] | select(.state | test("active|cancelling"))] == []'
 boot_hosts a1
 eventually has_no_replica b2
-eventually virsh_at a1 start big --paused
-eventually virsh_at a1 start small
+for vm in big small; do await_release a1 $vm; done
+virsh_at a1 start big --paused
+virsh_at a1 start small
 lifeboat protect big small --wait
 
 echo "== a restart of the sender, and a power cut of the receiver"

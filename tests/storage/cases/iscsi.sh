@@ -12,8 +12,9 @@ VOLUME_XML="<source protocol='iscsi' name='$target/1'><host name='a1'/><auth use
 target_up() {
     local admin='tgtadm --lld iscsi --mode'
     lab spawn a1 target -- tgtd --foreground
-    eventually on a1 sh -c "$admin target --op new --tid 1 --targetname $target"
-    on a1 sh -ec "$admin logicalunit --op new --tid 1 --lun 1 --backing-store $VOLUME_FILE
+    eventually on a1 sh -c "$admin target --op show"
+    on a1 sh -ec "$admin target --op new --tid 1 --targetname $target
+        $admin logicalunit --op new --tid 1 --lun 1 --backing-store $VOLUME_FILE
         $admin account --op new --user db --password $password
         $admin account --op bind --tid 1 --user db
         $admin target --op bind --tid 1 --initiator-address ALL"

@@ -29,10 +29,10 @@ has_both() { guest_has_mark "$1" $vm "$2" 0 && guest_has_mark "$1" $vm "$2" 1; }
 join_cluster
 load_hooks
 hard_reboot
-eventually lists a1 $vm a1
+eventually says a1 vms '.[0].manager_name == "shop"'
 
 echo "== its policy outlasts a hard reboot, and it has its manager's name"
-eventually lifeboat policy shop --migrate never --priority 77
+lifeboat policy shop --migrate never --priority 77
 hard_reboot
 eventually expect_output 'migrate="never"' virsh_at a1 dumpxml $vm
 lifeboat policy shop --migrate auto
@@ -71,7 +71,8 @@ is_plugged b1 tap00000001-00 br-dr
 is_plugged b1 tap00000002-00 br-routed
 eventually expect_output '192.0.2.12 dev br-routed' on b1 ip route
 expect_no_output nbd virsh_at b1 dumpxml $vm
-for host in a1 a2; do eventually expect_manager_refused $host $vm 'b1 has it'; done
+await_rest b1 $vm
+for host in a1 a2; do expect_manager_refused $host $vm 'b1 has it'; done
 
 echo "== both sites lose power"
 mark_both b1 2
@@ -82,8 +83,8 @@ bridge b1 br-dr
 bridge b1 br-routed
 start_daemon b1
 # libvirt may have tried before the bridges existed.
-runs_at_b1() { [[ $(state b1 $vm) == running ]] || virsh_at b1 start $vm; }
-eventually runs_at_b1
+await_release b1 $vm
+start_unless_running b1 $vm
 has_both b1 2
 for host in a1 a2; do lab power-on $host && bridge $host br-int; done
 expect_manager_refused a1 $vm 'lifeboat'
@@ -95,7 +96,8 @@ eventually expect_output storage-unreachable lifeboat_at b1 restore --dry-run
 serve_volume a2
 
 echo "== it returns"
-eventually lifeboat_at b1 restore --yes
+eventually expect_no_output storage-unreachable lifeboat_at b1 restore --dry-run
+lifeboat_at b1 restore --yes
 eventually is_on_volume a1 $vm vdb
 is_plugged a1 tap00000001-00 br-int
 expect_no_output master on a1 ip link show tap00000002-00

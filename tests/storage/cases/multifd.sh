@@ -7,7 +7,8 @@ KNOBS=lifeboat.dirty_kib_s=512 boot_guest a1 db 1 --disk "$IMAGES/db.qcow2"
 virsh_at a1 qemu-monitor-command db --hmp 'trace-event multifd_send_thread_start on'
 has_threads() { (($(grep -c multifd_send_thread_start "$(host_path a1 /var/log/libvirt/qemu/db.log)") >= $1)); }
 configure 10000
-lab wan set --rate 40mbit
+# The guest's memory takes minutes at this rate.
+lab wan set --rate 2mbit
 start_lifeboat
 plan
 start_evacuation

@@ -51,7 +51,9 @@ eventually has_routes b1 192.0.2.10
 boot_host a1
 route_at a1
 lifeboat_at b1 cancel "$(jq -r .evacuation.id "$WORK/report.json")"
-eventually lifeboat_at b1 protect web --wait
+await_contact
+await_replica b1 web
+lifeboat_at b1 protect web --wait
 lose a1 b1
 recover_at a1 --from B
 eventually routes_to 192.0.2.10 a1

@@ -15,7 +15,8 @@ warns_of '["network-separate"]'
 
 tunnel() { # HOST NUMBER PEER PEER_NUMBER
     lab spawn "$1" wireguard -- "$(command -v wireguard-go || command -v wireguard)" -f wg0
-    eventually on "$1" wg set wg0 listen-port 51820 private-key "$WORK/$1.key" \
+    eventually on "$1" wg show wg0
+    on "$1" wg set wg0 listen-port 51820 private-key "$WORK/$1.key" \
         peer "$(wg pubkey <"$WORK/$3.key")" endpoint "$(address "$3"):51820" allowed-ips "10.99.0.$4"
     on "$1" sh -c "ip address add 10.99.0.$2/24 dev wg0 && ip link set wg0 up"
     on "$1" "$PROJECT/node/packaging/stretch-bridge" br0 74 "10.99.0.$2" 10.99.0.9

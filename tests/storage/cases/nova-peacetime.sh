@@ -8,14 +8,16 @@ PATIENCE=$((PATIENCE * 2))
 cloud_up files
 create 1 a1
 vm=$(domain 1)
-eventually lifeboat policy s1 --priority 77
+eventually says a1 vms 'any(.[]; .manager_name == "s1")'
+lifeboat policy s1 --priority 77
 lifeboat protect s1 --to B --every 5s --wait
 
 is_still_protected() { # HOST BYTE
     eventually echoes b1 11
     eventually has_priority "$1" "$vm" 77
     mark "$1" "$vm" "$2"
-    eventually lifeboat_at "$1" protect s1 --wait
+    await_replica "$1" "$vm"
+    lifeboat_at "$1" protect s1 --wait
     has_mark b1 "$(exported b1 s1)" "$2"
 }
 

@@ -32,7 +32,9 @@ site_returns() {
 give_back() {
     local n
     local -a committed
-    eventually lifeboat_at b1 restore --yes
+    for n in 1 2; do eventually owned_by b1 "$(domain $n)" b1; done
+    await_contact
+    lifeboat_at b1 restore --yes
     for n in 1 2; do
         eventually expect_only_at a$n "$(domain $n)" running
         has_switch_port a$n "$(port_id $n)"
@@ -72,7 +74,10 @@ give_back 5
 lacks_secret b1 "$CEPH_KEY"
 
 echo "== a sudden loss"
-for n in 1 2; do eventually lifeboat protect s$n --to B --every 1h --wait; done
+for n in 1 2; do
+    await_rest a$n "$(domain $n)"
+    lifeboat protect s$n --to B --every 1h --wait
+done
 on ctl sync
 lab power-cut ctl
 lose b1 a1 a2

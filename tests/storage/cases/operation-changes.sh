@@ -75,7 +75,6 @@ boot_host b1
 boot_host a1
 eventually says b1 status 'any(.hosts[]; .name == "a1" and .state == "alive")'
 eventually owned_by a1 x1 b1
-sleep 2 # b1 notes the reachable hosts once a second.
 lose b1 a1
 start_daemon c1
 eventually operation_says c1 "$id" '.state == "failed" or .needs_key'

@@ -22,7 +22,8 @@ boot_host b1
 for host in a1 b1; do eventually owned_by $host db b1; done
 eventually is_fenced a1 db b1
 expect_start_refused a1 db
-eventually virsh_at b1 start db
+await_release b1 db
+start_unless_running b1 db
 eventually expect_only_at b1 db running
 eventually expect_runs_with b1 db 7
 expect_protected b1 db a1 8

@@ -13,7 +13,7 @@ lose a1 b1
 lifeboat cancel
 expect_start_refused a1 db
 # b1 may have run the VM, but asks a1 before it starts it again.
-eventually lifeboat unfence db --yes
+lifeboat unfence db --yes
 virsh_at a1 start db
 [[ $(genid a1 db) != "$before" ]] || fail "db has kept its generation ID"
 write_live a1 db 5
@@ -23,5 +23,7 @@ eventually expect_state b1 db ''
 expect_starts b1 db 1
 expect_runs_with a1 db 5
 eventually owned_by b1 db a1
-eventually lifeboat protect db --wait
+await_contact
+await_replica a1 db
+lifeboat protect db --wait
 expect_protected a1 db b1 6

@@ -40,7 +40,8 @@ site_returns() { # BYTE
 give_back() { # BYTE
     local run
     on a1 crm_attribute -n maintenance-mode -v true
-    eventually lifeboat_at b1 restore --yes
+    await_contact
+    lifeboat_at b1 restore --yes
     eventually is_transient a1 db
     has_switch_port a1 $port
     run=$(virsh_at a1 domid db)

@@ -16,7 +16,7 @@ echo "== the new owner loses power, and the VM is unfenced where it was"
 lose a1 c1
 eventually misses b1 c1
 lifeboat_at a1 unfence db --yes
-eventually virsh_at a1 start db
+start_unless_running a1 db
 boot_host c1
 eventually expect_only_at a1 db running
 expect_protected a1 db b1 3

@@ -11,7 +11,8 @@ protect_once a1 B db
 write_live a1 db 7
 lose_at_handover a1 db
 
-eventually lifeboat_at b1 cancel --declare-dead a1 --whole-site --yes
+eventually awaits_commit b1
+lifeboat_at b1 cancel --declare-dead a1 --whole-site --yes
 eventually expect_runs_with b1 db 7
 eventually says b1 report '.arrived == [] and [.recovered[] | [.name, .to]] == [["db", "b1"]]'
 

@@ -17,9 +17,9 @@ settle
 
 echo "== rounds with the clock ahead, and then behind"
 set_clock '@2090-01-01 12:00:00'
-for byte in 2 3 4; do eventually marked_point a1 db $byte; done
+for byte in 2 3 4; do marked_point a1 db $byte; done
 set_clock '@2016-01-01 12:00:00'
-for byte in 5 6 7; do eventually marked_point a1 db $byte; done
+for byte in 5 6 7; do marked_point a1 db $byte; done
 expect_equal "the latest point" "$(exported_mark b1 db)" 7
 # The first point of each of the three days stays, since no day has passed.
 expect_marks b1 db '1 2 5 6 7'

@@ -73,11 +73,11 @@ touch "$SHARED/slow"
 go_back 1
 go_back 3
 go_back 0
-eventually expect_refusal 'Failed to get "write" lock' virsh_at b1 blockcommit db vdb --active --pivot
+expect_refusal 'Failed to get "write" lock' virsh_at b1 blockcommit db vdb --active --pivot
 expect_refusal 'still being copied' lifeboat_at b1 export db --at "${times[2]}"
 
 echo "== rounds go on meanwhile"
-eventually lifeboat_at b1 protect db --wait
+lifeboat_at b1 protect db --wait
 expect_equal "the new replica" "$(digests a1 "$(replica_file a1 db.qcow2)" "$(replica_file a1 log.raw)")" "${replaced[-1]}"
 expect_all_kept
 

@@ -39,13 +39,13 @@ old_kernel=$(checksum a1 "$kernel")
 old_kernels() { on b1 find "$IMAGES" -name 'kernel.lifeboat-point-*' | wc -l; }
 expect_equal "earlier kernels" "$(old_kernels)" 1
 virsh_at a1 change-media db sda --eject --force --live --config
-eventually marked_point a1 db 4
+marked_point a1 db 4
 has_no_old_kernel() { expect_equal "earlier kernels" "$(old_kernels)" 0; }
 eventually has_no_old_kernel
 
 echo "== a recovery boots with them"
 on a1 sh -c "cp $kernel $kernel.new && echo newest >>$kernel.new && mv $kernel.new $kernel"
-eventually marked_point a1 db 5
+marked_point a1 db 5
 lifeboat recover db --replace --at "$third" --yes
 expect_state b1 db running
 has_mark b1 "$(disk_of b1 db)" 3

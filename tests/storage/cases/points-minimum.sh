@@ -13,12 +13,12 @@ settle
 blackout b1
 boot_with_clock b1 +3y
 all_ready
-eventually marked_point a1 db 3
+marked_point a1 db 3
 expect_marks b1 db '1 3'
 
 blackout b1
 echo '{"format":"running-time","version":1,"running_ms":180000000}' >"$(host_path b1 /var/lib/lifeboat/running-time.json)"
 boot_host b1
 all_ready
-eventually marked_point a1 db 4
+marked_point a1 db 4
 eventually expect_marks b1 db '3 4'

@@ -18,7 +18,7 @@ eventually doctor_says a1 'mount or repair that storage'
 expect_refusal 'mount or repair that storage' lifeboat protect web --to B --wait
 expect_no_images b1
 on b1 umount -l "$IMAGES"
-eventually lifeboat protect db --wait
+lifeboat protect db --wait
 expect_marks b1 db '1 2 3 4'
 
 echo "== an export to another file system"
@@ -30,8 +30,7 @@ has_mark b1 "$file" 4
 
 echo "== a replica that is really gone"
 on b1 rm "$(replica_file b1 db.qcow2)"
-is_refused() { expect_refusal 'lifeboat unprotect db' lifeboat protect db --wait; }
-eventually is_refused
+expect_refusal 'lifeboat unprotect db' lifeboat protect db --wait
 lifeboat unprotect db --yes
 expect_output 'of db: the protection has ended' daemon_log b1
 expect_no_images b1

@@ -40,7 +40,7 @@ go_back() { # INDEX
     expect_equal "the disks" "$(present b1)" "${states[$1]}"
 }
 expect_replicated() { # STATE
-    eventually lifeboat_at b1 protect db --wait
+    lifeboat_at b1 protect db --wait
     expect_equal "the new replica" "$(digests a1 "$(replica_file a1 db.qcow2)" "$(replica_file a1 log.raw)")" "$1"
 }
 expect_merged() { # STATE BYTE

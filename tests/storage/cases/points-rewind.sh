@@ -49,7 +49,7 @@ expect_equal "the disks' inodes" "$(on b1 stat -c %i "${disks[@]/#/$IMAGES/}")" 
 expect_runs_from 1
 expect_points
 # The disk that a1 has kept is of another size.
-eventually lifeboat protect db --wait
+lifeboat protect db --wait
 
 echo "== the operator chooses again, once in the middle of a round"
 lab wan set --rate 1mbit

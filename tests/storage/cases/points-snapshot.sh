@@ -21,7 +21,7 @@ snapshot_on_overlay() { # VM [options of snapshot-create-as]
     mark b1 "$1" 4
     rm "$SHARED/slow"
     eventually expect_nothing on b1 find "$IMAGES" -name '*.linked-*'
-    eventually lifeboat_at b1 protect "$1" --wait
+    lifeboat_at b1 protect "$1" --wait
 }
 go_home() { # VM MARK
     lifeboat_at b1 evacuate --from b1 --to A --vm "$1" --deadline 2m --yes
@@ -36,7 +36,7 @@ eventually doctor_says b1 overlay-in-snapshot
 expect_refusal 'delete the snapshot' lifeboat_at b1 unprotect db --yes
 virsh_at b1 snapshot-revert db first
 has_mark_now b1 db 3
-eventually lifeboat_at b1 protect db --wait
+lifeboat_at b1 protect db --wait
 has_mark a1 "$(replica_file a1 db.qcow2)" 3
 virsh_at b1 snapshot-delete db first
 eventually has_no_overlay b1 db
@@ -76,10 +76,10 @@ eventually lists a1 log a1
 for byte in 1 2; do marked_point a1 log $byte --to B --every 1h --keep-recent 9; done
 touch "$SHARED/slow"
 lifeboat recover log --replace --at "$(points_at b1 log | sed -n 1p)" --yes
-eventually lifeboat_at b1 protect log --wait
+lifeboat_at b1 protect log --wait
 virsh_at b1 blockresize log vda 24MiB
 mark b1 log 3
 rm "$SHARED/slow"
 eventually has_no_overlay b1 log
-eventually lifeboat_at b1 protect log --wait
+lifeboat_at b1 protect log --wait
 has_mark a1 "$(replica_file a1 log.raw)" 3

@@ -20,7 +20,7 @@ prepare() { # VM
     {
         tiny_vm a1 "$1"
         eventually lists a1 "$1" a1
-        for byte in 1 2 3 4; do eventually marked_point a1 "$1" $byte --to B --every 1h --keep-recent 9; done
+        for byte in 1 2 3 4; do marked_point a1 "$1" $byte --to B --every 1h --keep-recent 9; done
         if [[ ${AGAIN:-} ]]; then
             [[ $AGAIN != soon ]] || touch "$SHARED/slow"
             lifeboat recover "$1" --replace --at "$(points_at b1 "$1" | sed -n 3p)" --yes
@@ -59,6 +59,7 @@ for step in ${SYNCS:-$(seq 1 3 $((last - first + 2)))}; do
     boot_host b1
     all_ready
     eventually test -e "$(host_path a1 "/spawn/recover-$step.exit")"
-    [[ $(state b1 "v$step") == running ]] || eventually lifeboat recover "v$step" --replace --at "$time" --yes
+    eventually says a1 status 'all(.operations[]; .state | test("active|cancelling") | not)'
+    [[ $(state b1 "v$step") == running ]] || lifeboat recover "v$step" --replace --at "$time" --yes
     expect_recovered "v$step"
 done

@@ -39,7 +39,7 @@ is_pruned() { expect_below "points" "$(points_at b1 db | wc -l)" 4; }
 
 round() {
     change
-    eventually protect "${terms[@]}"
+    protect "${terms[@]}"
     eventually is_pruned
 }
 

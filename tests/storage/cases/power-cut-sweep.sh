@@ -46,14 +46,14 @@ operate() { # KIND
 boot_again() { # KIND
     has_power b1 || boot_host b1
     if [[ $1 == recovery ]]; then
-        eventually misses b1 a1
-        eventually is_recovered
+        eventually can_recover b1 a1
+        # The daemon resumes a recovery that it has stored.
+        eventually says b1 status 'all(.operations[]; .state | test("active|cancelling") | not)'
+        [[ -n $(state b1 "$vm") ]] || operate recovery
     fi
     has_power a1 || boot_host a1
     all_ready
 }
-
-is_recovered() { [[ -n $(state b1 "$vm") ]] || operate recovery; }
 
 advises() { lifeboat_at "$1" status --json >"$WORK/status.json" || true; grep -q "${vm}[^\"]*\[$2\]" "$WORK/status.json"; } # HOST CODE
 
@@ -92,7 +92,8 @@ check_and_remove() {
     eventually expect_only_at "$home" "$vm" running
     echo "$vm runs on $home"
     eventually cancel_evacuations
-    [[ $kind != re* ]] || eventually lifeboat_at "$home" unprotect "$vm" --yes
+    await_rest "$home" "$vm"
+    [[ $kind != re* ]] || lifeboat_at "$home" unprotect "$vm" --yes
     virsh_at "$home" destroy "$vm"
     virsh_at "$home" undefine "$vm"
 }

@@ -22,7 +22,8 @@ for host in a2 b1 b2; do
 done
 knows_all() { lifeboat_at "$1" status --json | jq -e '(.hosts | length) == 4 and .problems == []'; }
 for host in "${HOSTS[@]}"; do eventually knows_all "$host"; done
-eventually lifeboat_at a1 policy ups-monitor --migrate never
+eventually lists a1 ups-monitor a2
+lifeboat_at a1 policy ups-monitor --migrate never
 
 start_ups
 use_ups 3s

@@ -27,15 +27,22 @@ protect db
 (($(planned_ms) > 6000)) || fail "the plan ignores the read"
 
 echo "== the hook removes it, also without a daemon"
-load_hooks
-eventually protect db
+for host in a1 b1; do
+    install_gate $host
+    lab libvirtd $host kill
+    eventually says $host status '.hypervisor_down != null'
+    lab libvirtd $host start
+done
+await_contact
+protect db
 protect db
 expect_round '.compared == false'
 expect_below "milliseconds planned for a tracked disk" "$(planned_ms)" 6000
 stop_daemon a1
 revert_at_once
 start_daemon a1
-eventually protect db
+await_contact
+protect db
 
 echo "== a disk is shrunk and grown again"
 virsh_at a1 'blockresize db vda 4M; blockresize db vda 8M'
@@ -68,4 +75,6 @@ eventually plan_is_complete
 evacuate 0
 eventually has_no_overlay b1 db
 expect_runs_with b1 db 5
-eventually virsh_at b1 checkpoint-create-as db backup.0
+# The daemon removes the lost checkpoint's bitmap in the background.
+eventually expect_no_output backup.0 cat "$(host_path b1 "/var/lib/lifeboat/protected/$(virsh_at b1 domuuid db).json")"
+virsh_at b1 checkpoint-create-as db backup.0

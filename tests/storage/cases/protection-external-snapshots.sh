@@ -36,7 +36,7 @@ revert_to_each
 evacuate_all
 eventually has_no_overlay b1 db
 turn_around
-eventually protect db
+protect db
 revert_to_each
 
 echo "== a commit without deleting the snapshot"
@@ -45,7 +45,7 @@ replicate
 evacuate_all
 expect_runs_with a1 db $byte
 turn_around
-eventually protect db
+protect db
 replicate
 lose b1 a1
 recover_at b1 --from A

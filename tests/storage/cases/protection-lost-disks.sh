@@ -28,7 +28,7 @@ expect_equal "copies of the snapshot" "$(on b1 find "$IMAGES" -name 'committed.t
 echo "== an overlay on the disk that a VM has left does not stop its rounds"
 lifeboat evacuate --from A --to B --vm committed --yes
 eventually has_no_overlay b1 committed
-eventually lifeboat_at b1 protect committed --wait
+lifeboat_at b1 protect committed --wait
 image a1 "$IMAGES/committed.qcow2"
 overlay a1 "$IMAGES/orphan.qcow2" "$IMAGES/committed.qcow2"
 orphan=$(contents a1 "$IMAGES/orphan.qcow2")

@@ -30,8 +30,10 @@ episode() { # SEED
     policy a1 db "<policy ready-timeout-ms='1000'/>"
     policy b1 web "<policy ready-timeout-ms='1000'/>"
     join_cluster
-    eventually lifeboat_at a1 protect db --to B --every 20s --keep-recent 3
-    eventually lifeboat_at b1 protect web --to C --every 20s
+    eventually lists a1 db a1
+    eventually lists b1 web b1
+    lifeboat_at a1 protect db --to B --every 20s --keep-recent 3
+    lifeboat_at b1 protect web --to C --every 20s
     heal
     for ((step = 1; step <= STEPS; step++)); do
         RANDOM=$(cksum <<<"$1 $step" | cut -d' ' -f1)

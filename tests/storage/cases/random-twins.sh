@@ -80,8 +80,6 @@ change_protection() {
     lifeboat_at "$here" protect kept --exclude-disks none --resume
 }
 
-is_idle() { expect_nothing find "$LIFEBOAT_LAB_DIR"/hosts/*/var/lib/lifeboat -regex '.*/\(incoming\|outgoing\)/.*\.json'; }
-
 move() {
     local site=${there:0:1} vm
     # Lifeboat does not replace the outdated backing images that an unprotected VM has left.
@@ -92,9 +90,7 @@ move() {
     lifeboat_at "$here" evacuate --from "$here" --to "${site^}" --vm kept --vm twin --yes
     lifeboat_at "$here" cancel "$(lifeboat_at "$here" report --json | jq -r .evacuation.id)"
     read -r here there <<<"$there $here"
-    eventually is_idle
     eventually has_no_overlay "$here" kept
-    eventually lists "$here" kept "$here"
     round
 }
 

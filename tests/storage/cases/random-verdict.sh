@@ -52,7 +52,8 @@ done
 join_cluster
 if [[ $disaster == power_failure ]]; then
     set_runtime a1 30m
-    eventually lifeboat doctor --measure
+    measure_link
+    eventually lifeboat doctor
 fi
 declare -A marks holders
 for vm in "${vms[@]}"; do
@@ -60,7 +61,7 @@ for vm in "${vms[@]}"; do
     eventually lists a1 "$vm" a1
     [[ $vm == tested* ]] || mark a1 "$vm" "${marks[$vm]}"
     [[ $vm != off* ]] || virsh_at a1 destroy "$vm"
-    [[ $vm == @(forgotten|waived|shared)* ]] || eventually protect_once a1 "${holders[$vm]}" "$vm"
+    [[ $vm == @(forgotten|waived|shared)* ]] || protect_once a1 "${holders[$vm]}" "$vm"
     case $vm in
         tested*) lifeboat policy "$vm" --address "192.0.2.1${vm: -1}/24" --ready tcp:7 && test_recovery "$vm" ;;
         failed*) lifeboat policy "$vm" --ready-timeout 1s && expect_exit 1 test_recovery "$vm" ;;

@@ -56,12 +56,15 @@ for ((step = 1; step <= ${STEPS:-20}; step++)); do
     fault=${faults[RANDOM % ${#faults[@]}]} victim=${HOSTS[RANDOM % 2]} delay=$((RANDOM % 3)).$((RANDOM % 10)) protects=$((RANDOM % 3))
     from=${at:0:1} to=${other[$at]:0:1}
     echo "== step $step: from $at, protects $protects, $fault at $victim after $delay s"
-    if ((protects)); then eventually lifeboat_at "$at" protect db --to "${to^}" --every 1h --wait; else lifeboat_at "$at" unprotect db --yes || true; fi
+    await_rest "$at" db
+    if ((protects)); then lifeboat_at "$at" protect db --to "${to^}" --every 1h --wait; else lifeboat_at "$at" unprotect db --yes || true; fi
     head -c 4M /dev/urandom >"$SHARED/noise"
     guest_io "$at" db 0 "write -q -s $SHARED/noise 16M 4M" flush
-    lab wan set --rate 8mbit
-    eventually lifeboat_at "$at" evacuate --from "${from^}" --to "${to^}" --vm db --yes --detach
-    sleep 2
+    # The noise takes over half a minute at this rate.
+    lab wan set --rate 1mbit
+    before=$(sent_kib)
+    lifeboat_at "$at" evacuate --from "${from^}" --to "${to^}" --vm db --yes --detach
+    eventually has_sent $((before + 256))
     mark "$at" db $step
     lab wan set --rate 400mbit
     sleep "$delay"

@@ -32,6 +32,7 @@ expect_equal "the copy" "$(checksum b1 "$IMAGES/base.qcow2")" "$(checksum a1 "$I
 
 stop_daemon a1
 start_daemon a1
-eventually protect db
+await_contact
+protect db
 expect_below "MiB read after a restart" "$(daemon_read_mib)" 100
 expect_replica_equals a1 "$IMAGES/db.qcow2" b1

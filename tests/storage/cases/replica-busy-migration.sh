@@ -65,7 +65,8 @@ virsh_at a1 domjobabort db
 eventually has_no_overlay a1 db
 expect_equal "I/O limits" "$(limits a1)" "$defined_limits"
 set_rate 400
-eventually protect db --verify
+await_replica a1 db
+protect db --verify
 expect_round '.repaired_bytes == 0'
 
 echo "== a migration that completes"
@@ -87,7 +88,7 @@ expect_json report '.arrived[0].attempts == 1'
 
 echo "== a source that loses power"
 turn_around
-eventually protect db
+protect db
 begin b1
 # The memory now takes half an hour. At a switchover, QEMU would abort on the writes that come through its monitor.
 virsh_at b1 qemu-monitor-command db '{"execute":"migrate-set-parameters","arguments":{"max-bandwidth":200000}}' | jq -e .return

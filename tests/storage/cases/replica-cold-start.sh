@@ -24,7 +24,8 @@ reboot_host() {
     lab power-cut a1
     boot_host a1
     all_ready
-    eventually virsh_at a1 start db
+    await_release a1 db
+    virsh_at a1 start db
 }
 
 echo "== a round while it is shut off, and one after its start"
@@ -59,7 +60,8 @@ echo "== a crash of QEMU, and of the host, while the image has an outdated bitma
 virsh_at a1 'destroy db; start db'
 write_block
 on a1 kill -KILL "$(on a1 cat /run/libvirt/qemu/db.pid)"
-eventually virsh_at a1 start db
+eventually expect_state a1 db 'shut off'
+virsh_at a1 start db
 round true
 virsh_at a1 'destroy db; start db'
 write_block

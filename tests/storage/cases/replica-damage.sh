@@ -22,7 +22,8 @@ rot() { # OFFSET_IN_THE_FILE
 echo "== its header"
 rot 0
 expect_exit 1 lifeboat protect db --verify
-eventually protect db --verify
+await_replica a1 db
+protect db --verify
 expect_replica_equals a1 "$IMAGES/db.qcow2" b1
 doctor_says b1 db.qcow2.lifeboat-kept-
 
@@ -32,7 +33,7 @@ evacuate_all
 eventually has_no_overlay b1 db
 expect_exit 1 has_mark b1 "$IMAGES/db.qcow2" 7
 turn_around
-eventually lifeboat protect db --every 1s
+lifeboat protect db --every 1s
 eventually has_mark a1 "$IMAGES/db.qcow2.lifeboat-kept-blocks" 7
 eventually expect_output replica-damaged daemon_log b1
 doctor_says a1 db.qcow2.lifeboat-kept-blocks

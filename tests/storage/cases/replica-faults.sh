@@ -52,8 +52,9 @@ expect_sound() {
     eventually has_chains "$here" db "$original"
     expect_guest_well db 1
     expect_same_disks "$here" db 1M
-    all_ready
-    eventually protect db
+    await_contact
+    await_replica "$here" db
+    protect db
     protect db --verify
 }
 
@@ -65,31 +66,37 @@ cancel_all() { # HOST
 }
 
 migrate() { # COMMAND...
-    eventually lifeboat_at "$here" "$@" --yes --detach
+    lifeboat_at "$here" "$@" --yes --detach
     WITHIN=7 disturb daemon carrier libvirtd link
     read -r here there <<<"$there $here"
     expect_sound
 }
 
+# The daemon discards a partial copy and resumes a committed one by itself.
+is_decided() { [[ $(state "$there" db) != paused ]] || awaits_commit "$there"; }
+
 # Follows the runbook, whatever the source's death has interrupted.
 rescue() {
     local -a point=()
+    eventually can_recover "$there" "$here"
+    eventually is_decided
+    if [[ $(state "$there" db) == paused ]]; then
+        lifeboat_at "$there" cancel --declare-dead "$here" --whole-site --yes
+        eventually expect_no_output paused state "$there" db
+    fi
+    [[ $(state "$there" db) != running ]] || return 0
     ((cycle % 2)) || point=(--at "$(points_at "$there" db | tail -n 2 | head -n 1)")
-    case $(state "$there" db) in
-        running) ;;
-        paused) lifeboat_at "$there" cancel --declare-dead "$here" --whole-site --yes && false ;;
-        *)
-            guest_says db '.corrupt + .panics + .both == 0' && forget_consoles db &&
-                lifeboat_at "$there" recover --from "$here" db --source-is-off "${point[@]}" && touch "$WORK/recovered"
-            ;;
-    esac
+    guest_says db '.corrupt + .panics + .both == 0'
+    forget_consoles db
+    lifeboat_at "$there" recover --from "$here" db --source-is-off "${point[@]}"
+    touch "$WORK/recovered"
 }
 
 protect db --to B --every 1s
 for ((cycle = 1; cycle <= ${CYCLES:-6}; cycle++)); do
     echo "== cycle $cycle, from $here"
     evacuation=(evacuate --from "$(tr ab AB <<<"${here:0:1}")" --to "$(tr ab AB <<<"${there:0:1}")")
-    eventually lifeboat_at "$here" protect db --keep-recent $((cycle % 2 ? 0 : 3))
+    lifeboat_at "$here" protect db --keep-recent $((cycle % 2 ? 0 : 3))
     for _ in 1 2; do disturb daemon carrier libvirtd link power full; done
     expect_sound
     migrate "${evacuation[@]}"
@@ -97,14 +104,14 @@ for ((cycle = 1; cycle <= ${CYCLES:-6}; cycle++)); do
     cancel_all "$here"
 
     oldest=$(last_write db vdb)
-    eventually protect db
-    ((cycle % 2)) || eventually protect db
-    if ((RANDOM % 2)); then eventually lifeboat_at "$here" "${evacuation[@]}" --yes --detach; fi
+    protect db
+    ((cycle % 2)) || protect db
+    if ((RANDOM % 2)); then lifeboat_at "$here" "${evacuation[@]}" --yes --detach; fi
     wait_up_to 7
     echo "fault $((++faults)): power at $here, $(date +%T.%N)"
     lab power-cut "$here"
     rm -f "$WORK/recovered"
-    eventually rescue
+    rescue
     [[ ! -e $WORK/recovered ]] || expect_recovery_point db "$oldest"
     cancel_all "$there"
     boot_host "$here"

@@ -21,5 +21,5 @@ eventually link_says '.arrived_bytes_per_sec * 8 / 1e6 | . > 10 and . < 19'
 echo "== the measurement does not count itself as a round"
 lifeboat protect vm-a1 vm-a2 --pause
 eventually link_says '.arrived_bytes_per_sec == 0'
-eventually measures_link
+measure_link
 link_says '.capacity_bytes_per_sec * 8 / 1e6 | . > 22 and . < 36'

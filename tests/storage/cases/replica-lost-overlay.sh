@@ -37,7 +37,8 @@ eventually has_chains a1 db "$original"
 expect_written a1 "$disk" 1
 write_live a1 db 2
 expect_written a1 "$disk" 2
-eventually protect db
+await_contact
+protect db
 on a1 qemu-img convert -U -O raw "$disk" "$WORK/disk"
 on b1 qemu-img compare "$(replica_file b1 db.qcow2)" "$WORK/disk"
 
@@ -65,15 +66,15 @@ eventually has_chains a1 db "$original"
 expect_written a1 "$disk" 3
 
 echo "== libvirtd is killed as soon as the definition names the overlay"
-eventually protect db
+await_contact
+protect db
 eventually is_ready a1
+hold a1 overlay
 start_evacuation
-deadline=$((SECONDS + PATIENCE))
-until [[ $(<"$definition") == *"$top"* ]]; do
-    ((SECONDS < deadline)) || fail "the definition never named the overlay"
-done
+await_held a1 overlay
+grep -F "$top" "$definition"
 lab libvirtd a1 kill
-echo "mentions in libvirt's live state: $(grep -cF "$top" "$live_state" || true)"
+release a1 overlay
 lab libvirtd a1 start
 eventually expect_only_at b1 db running
 eventually has_chains b1 db "$original"

@@ -55,7 +55,8 @@ lab kill a1 lifeboat KILL
 sleep 3
 on a1 kill -KILL "$(<"${live_state%.xml}.pid")"
 lab libvirtd a1 start
-eventually virsh_at a1 start db
+eventually expect_state a1 db 'shut off'
+virsh_at a1 start db
 expect_guest_well db 2
 start_daemon a1
 expect_merged 2
@@ -72,7 +73,8 @@ virsh_at a1 suspend db
 crash_in_switch
 lab libvirtd a1 start
 expect_merged 2 paused
-eventually protect db
+await_contact
+protect db
 expect_only_at a1 db paused
 virsh_at a1 resume db
 
@@ -109,7 +111,8 @@ virsh_at a1 start db
 expect_merged 2
 
 echo "== a migration waits for the merge, and does not take its pause for the operator's"
-eventually protect db
+await_contact
+protect db
 virsh_at a1 autostart db
 add_overlay
 virsh_at a1 blockcommit db vda --active --shallow --bandwidth 1 --bytes

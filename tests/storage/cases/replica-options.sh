@@ -15,15 +15,16 @@ echo "== a seed"
 expect_refusal 'put the carried copy there' lifeboat protect db --to B --every 1s --seed --wait
 on b1 cp "$SHARED/carried" "$disk"
 # Another site must not have a file of a confined host overwritten.
-eventually expect_refusal 'is confined; rename' lifeboat protect db --to B --every 1s --seed --wait
+expect_refusal 'is confined; rename' lifeboat protect db --to B --every 1s --seed --wait
 stop_daemon b1
 sed -i 's/^enforce = true/enforce = false/' "$(config b1)"
 sync_config b1
 start_daemon b1
+await_contact
 on b1 qemu-img create -q -f qcow2 -F qcow2 -b "$disk" "$IMAGES/clone.qcow2"
-eventually expect_refusal 'is the backing file of' lifeboat protect db --to B --every 1s --seed --wait
+expect_refusal 'is the backing file of' lifeboat protect db --to B --every 1s --seed --wait
 on b1 rm "$IMAGES/clone.qcow2"
-eventually protect db --keep-weekly 4 --keep-monthly 6
+protect db --keep-weekly 4 --keep-monthly 6
 expect_below "MiB sent" "$(sent_mib)" 8
 expect_json protect '.replicas[0].keep | .weekly == 4 and .monthly == 6'
 expect_replica_equals a1 "$disk" b1

@@ -52,7 +52,8 @@ recover_at a1 --from B db
 boot_host b1
 all_ready
 change a1 'write -q -P 5 8M 1M'
-eventually lifeboat_at a1 protect db --wait
+await_replica a1 db
+lifeboat_at a1 protect db --wait
 change a1 'write -q -P 6 8M 1M'
 round a1 b1 false
 
@@ -75,5 +76,5 @@ rm "$SHARED/slow"
 lose b1 a1
 recover_at b1 --from A db
 eventually has_no_overlay b1 db
-[[ $(state b1 db) == running ]] || eventually virsh_at b1 start db
+[[ $(state b1 db) == running ]] || virsh_at b1 start db
 for disk in db.qcow2 log.raw; do has_mark b1 "$IMAGES/$disk" 7; done

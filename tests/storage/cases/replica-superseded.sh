@@ -22,10 +22,10 @@ eventually replica_says db 'map([.host, .replica_host]) == [["b1", "a1"]]'
 eventually says a1 owners '.vms[] | select(.name == "db") | .standbys == ["a1"]'
 eventually expect_marks c1 db 3
 
-eventually lifeboat_at b1 protect db --wait
+lifeboat_at b1 protect db --wait
 expect_refusal 'leave out --seed' lifeboat_at b1 protect db --to a1 --seed
 virsh_at b1 snapshot-create-as db nightly --disk-only
-PATIENCE=60 eventually lifeboat_at b1 protect db --wait
+PATIENCE=60 lifeboat_at b1 protect db --wait
 kept=$(on a1 find "$IMAGES" -name 'db.qcow2.lifeboat-kept-*')
 has_mark a1 "$kept" 3
 on a1 grep -r "$kept" /var/lib/lifeboat/definitions

@@ -34,8 +34,9 @@ expect_kept() { # PATTERN
 
 crash_and_compare() {
     on b1 kill -KILL "$(on b1 cat /run/libvirt/qemu/db.pid)"
-    eventually virsh_at b1 start db
-    eventually protect db
+    eventually expect_state b1 db 'shut off'
+    virsh_at b1 start db
+    protect db
     expect_round .compared
 }
 crash_and_compare
@@ -43,7 +44,7 @@ expect_exit 1 has_mark a1 "$(replica_file a1 db.qcow2)" 7
 expect_kept 'db.qcow2.lifeboat-earlier-blocks-*'
 
 virsh_at b1 snapshot-create-as snapped nightly --disk-only
-eventually protect snapped
+protect snapped
 expect_kept 'snapped.qcow2.lifeboat-kept-*'
 
 protect sound --verify

@@ -74,6 +74,8 @@ expect_equal "the diverged disk" "$(sha256sum <"$(host_path a1 "$IMAGES/log.raw"
 expect_no_output 'a1: ' lab console db
 expect_output enable virsh_at b2 dominfo db
 eventually is_ready a1
-eventually protect db
+await_contact
+await_replica b2 db
+protect db
 lifeboat unprotect db
 expect_equal "replica files" "$(on a1 find "$IMAGES" -name '*lifeboat-replica*')" ''

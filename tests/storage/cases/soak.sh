@@ -27,7 +27,7 @@ sample() {
 }
 
 move() { # FROM TO
-    eventually lifeboat evacuate --from "$1" --to "$2" --vm mover --yes
+    lifeboat evacuate --from "$1" --to "$2" --vm mover --yes
     guest_io "${2,}1" mover 0 "read -q -P $byte 8M 1M"
 }
 

@@ -24,9 +24,12 @@ remember a1
 expect_exit 1 qemu-img compare -q "$WORK/before/db/vda" "$WORK/old"
 
 plan
+# The disk takes over three minutes at this rate.
+lab wan set --rate 2mbit
 start_evacuation
 eventually expect_output Copy virsh_at a1 blockjob db vda --raw
 lifeboat cancel --abort
+lab wan set --rate 400mbit
 eventually cmp "$WORK/old" "$there"
 expect_exit 1 compgen -G "$there.lifeboat-kept-*"
 expect_intact a1 db

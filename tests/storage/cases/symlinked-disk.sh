@@ -22,5 +22,5 @@ for vm in guarded plain; do
     expect_equal "the link of $vm" "$(on a1 readlink "$IMAGES/$vm.0")" "layers/$vm"
     has_mark a1 "$IMAGES/layers/$vm" 7
 done
-eventually protect guarded
+protect guarded
 expect_arrived a1 guarded plain

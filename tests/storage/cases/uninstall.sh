@@ -33,7 +33,7 @@ lab wan set --rate 1mbit
 lifeboat protect busy
 eventually virsh_at a1 backup-dumpxml busy
 lab kill a1 lifeboat KILL
-eventually lifeboat carrier --stop
+lifeboat carrier --stop
 virsh_at a1 backup-dumpxml busy
 lab wan set --rate 400mbit
 before=$(chains a1 db)

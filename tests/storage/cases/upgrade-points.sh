@@ -10,7 +10,8 @@ for host in "${HOSTS[@]}"; do install_release "$host" "$OLD"; done
 image a1 "$IMAGES/db.raw" 16M
 boot a1 db --disk "$IMAGES/db.raw"
 join_cluster
-for byte in 1 2 3; do eventually marked_point a1 db $byte --to B --every 1h --keep-recent 9; done
+eventually lists a1 db a1
+for byte in 1 2 3; do marked_point a1 db $byte --to B --every 1h --keep-recent 9; done
 mapfile -t times < <(points_at b1 db)
 lifeboat recover db --replace --at "${times[2]}" --yes
 eventually has_no_overlay b1 db
@@ -22,7 +23,9 @@ upgrade b1
 upgrade a1
 eventually has_images raw
 touch "$SHARED/slow"
-eventually lifeboat recover db --replace --at "${times[0]}" --yes
+await_contact
+await_rest b1 db
+lifeboat recover db --replace --at "${times[0]}" --yes
 expect_only_at b1 db running
 has_mark b1 "$(disk_of b1 db)" 1
 rm "$SHARED/slow"

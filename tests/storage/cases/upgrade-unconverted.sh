@@ -31,7 +31,8 @@ settle
 echo "== b1 recovers by the old rules"
 blackout a1
 boot_host b1
-eventually recover_at b1 --from A db
+eventually can_recover b1 a1
+recover_at b1 --from A db
 expect_runs_with b1 db 5
 if needs_permits b1; then fail "b1 has converted without hearing of it"; fi
 
@@ -46,5 +47,6 @@ upgrade b1
 eventually owned_by a1 db b1
 blackout b1
 boot_host b1
-eventually start_unless_running b1 db
+await_release b1 db
+start_unless_running b1 db
 expect_runs_with b1 db 5

@@ -20,7 +20,9 @@ write_live a1 db 6
 protect db --keep-recent 9
 lifeboat config set replication.ceiling=300Mbit/s
 lose b1 a2
-eventually recover_at b1 --from a2
+eventually misses a1 a2
+eventually can_recover b1 a2
+recover_at b1 --from a2
 
 echo "== migrations between the releases"
 upgrade b1

@@ -67,7 +67,8 @@ eventually says b1 status '.hosts[] | select(.name == "a1").runtime_left_ms | . 
 ups 'OB OL'
 eventually expect_output ups-contradictory lifeboat status
 ups OL
-eventually lifeboat doctor --measure
+measure_link
+eventually lifeboat doctor
 eventually says b1 doctor 'all(.survival.vms[].power_failure; .level == "good" and .outcome == "migrates")'
 
 echo "== the forecast and the loss"

@@ -13,15 +13,15 @@ virsh_at a1 "define $SHARED/db.xml; start db"
 settle
 
 has_overlay() { expect_output lifeboat-overlay virsh_at a1 dumpxml db; }
-has_sent() { (($(sent_kib) > $1)); } # KIB
 site_up() { boot_host a1 && serve_volume a1 && await_cluster; }
 add_noise() { head -c 16M /dev/urandom >"$SHARED/noise" && guest_io "$1" db 0 "write -q -s $SHARED/noise 16M 16M" flush; } # HOST
 start_slowly() { # HOST COMMAND...
     local before
     before=$(sent_kib)
-    lab wan set --rate 8mbit
+    # The noise takes over a minute at this rate.
+    lab wan set --rate 2mbit
     lifeboat_at "$@" --yes --detach
-    eventually has_sent $((before + 2048))
+    eventually has_sent $((before + 1024))
 }
 
 echo "== an evacuation is cancelled"
@@ -48,11 +48,14 @@ expect_manager_refused a1 db lifeboat
 start_daemon a1
 await_cluster
 eventually is_on_volume a1 db
-eventually redefine a1 db
+await_rest a1 db
+await_release a1 db
+redefine a1 db
 guest_has_mark a1 db 2
 
 echo "== the home site loses power during the return"
-eventually lifeboat evacuate --from A --to B --yes
+eventually is_current a1
+lifeboat evacuate --from A --to B --yes
 add_noise b1
 mark b1 db 3
 away=$(contents b1 "$(disk_of b1 db)")
@@ -68,12 +71,13 @@ eventually expect_only_at b1 db running
 echo "== it returns shut off"
 virsh_at b1 destroy db
 eventually is_current b1
-eventually lifeboat_at b1 restore --yes
+await_rest b1 db
+lifeboat_at b1 restore --yes
 eventually is_on_volume a1 db
 expect_equal "the volume" "$(contents a1 "$VOLUME")" "$away"
 
 echo "== it leaves shut off, and is recovered at home when the safe site is lost"
-eventually lifeboat evacuate --from A --to B --yes
+lifeboat evacuate --from A --to B --yes
 expect_equal "the file" "$(contents b1 "$(disk_of b1 db)")" "$away"
 virsh_at b1 start db
 mark b1 db 4

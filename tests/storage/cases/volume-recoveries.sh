@@ -36,24 +36,26 @@ eventually misses b1 a1
 recover_at b1 --from a1
 expect_only_at a2 db running
 guest_has_mark a2 db 1
-eventually lifeboat_at a2 protect db --wait
+await_replica a2 db
+lifeboat_at a2 protect db --wait
 has_mark b1 "$(exported b1 db)" 1
 
 echo "== it leaves from there, and returns to its first host"
 boot_host a1
 await_cluster
 mark a2 db 2
-eventually lifeboat_at a2 evacuate --from A --to B --yes
+await_rest a2 db
+lifeboat_at a2 evacuate --from A --to B --yes
 eventually is_on_file b1 db
 guest_has_mark b1 db 2
 mark b1 db 3
-eventually lifeboat_at b1 restore --yes
+lifeboat_at b1 restore --yes
 eventually is_on_volume a1 db
 eventually is_transient a1 db
 volume_has_mark a1 3
 
 echo "== its site is lost"
-eventually lifeboat protect db --wait
+lifeboat protect db --wait
 on a2 sync "$VOLUME_FILE"
 lose b1 a1 a2
 recover_at b1 --from A
@@ -61,12 +63,12 @@ for host in a1 a2; do boot_host $host; done
 serve_volume a2
 await_cluster
 eventually expect_output volume-overwritten lifeboat_at b1 restore --dry-run
-eventually lifeboat_at b1 restore --yes
+lifeboat_at b1 restore --yes
 
 echo "== its safe host is lost"
-eventually lifeboat evacuate --from A --to B --vm db --yes
+lifeboat evacuate --from A --to B --vm db --yes
 mark b1 db 4
-eventually lifeboat_at b1 protect db --wait
+lifeboat_at b1 protect db --wait
 lose a1 b1
 eventually misses a2 b1
 recover_at a1 --from B

@@ -19,7 +19,7 @@ evacuate_and_return
 recover_and_return
 
 echo "== without a replica, by a restart"
-eventually lifeboat unprotect db --yes
+lifeboat unprotect db --yes
 # libvirt still has the definition from the VM's return, which lacks this disk.
 image a1 "$IMAGES/extra.raw"
 virsh_at a1 attach-disk db "$IMAGES/extra.raw" vdb --live
@@ -33,6 +33,7 @@ expect_output booted virsh_at b1 domstate db --reason
 guest_has_mark b1 db 4
 expect_output extra.raw virsh_at b1 domblklist db
 mark b1 db 5
-eventually lifeboat_at b1 policy db --restart never
+await_rest b1 db
+lifeboat_at b1 policy db --restart never
 lifeboat_at b1 restore --yes
 expect_home_again 5

@@ -22,6 +22,7 @@ HOSTS=()
 . "$lib/power.sh"
 . "$lib/networks.sh"
 . "$lib/holds.sh"
+. "$lib/readiness.sh"
 # shellcheck source=/dev/null # It would find the case of this name, which sources this file again.
 . "$lib/disks.sh"
 

@@ -19,12 +19,14 @@ has_tpm_state() { # HOST VM
 # The VM runs on this host with its mark and its TPM state, if need be after a start.
 expect_bootable() { # HOST VM BYTE
     has_tpm_state "$1" "$2" || fail "the TPM state of $2 is lost at $1"
-    [[ $(state "$1" "$2") != 'shut off' ]] || eventually start_unless_running "$1" "$2"
+    if [[ $(state "$1" "$2") == 'shut off' ]]; then
+        await_release "$1" "$2"
+        start_unless_running "$1" "$2"
+    fi
     eventually has_mark_now "$1" "$2" "$3"
 }
 
-start_unless_running() { [[ $(state "$1" "$2") == running ]] || virsh_at "$1" start "$2"; } # HOST VM
-has_mark_now() { has_mark "$1" "$(disk_of "$1" "$2")" "$3"; }                             # HOST VM BYTE
+has_mark_now() { has_mark "$1" "$(disk_of "$1" "$2")" "$3"; } # HOST VM BYTE
 
 boot_hosts() { # HOST...
     local host

@@ -83,6 +83,9 @@ protected_vms() { # HOST VM...
     lifeboat_at "$1" protect "${@:2}" --to B --every 2s --wait
 }
 
+# A daemon finds its watchdog some time after that has appeared.
+await_watchdogs() { eventually says "$1" failover '.hosts != [] and all(.hosts[]; .watchdog != null)'; } # AT
+
 enable_failover() { signed "$1" failover enable "${@:2}" --yes; } # AT VM [options]
 
 failover_is() { # AT VM STATE [HOST TO]
@@ -98,7 +101,8 @@ await_armed() { # VM HOST TO
 # Writes through the VM, and waits until a recovery point has that.
 mark_replicated() { # HOST VM BYTE
     mark "$@"
-    eventually lifeboat_at "$1" protect "$2" --wait
+    await_replica "$1" "$2"
+    lifeboat_at "$1" protect "$2" --wait
 }
 
 has_event() { lifeboat_at "$1" events | grep -E "$2"; } # HOST PATTERN

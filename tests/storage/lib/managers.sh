@@ -31,7 +31,8 @@ switch_up() { # HOST
     on "$1" mkdir -p /run/openvswitch
     on "$1" test -e /var/lib/nova/ovs.db || on "$1" ovsdb-tool create /var/lib/nova/ovs.db
     lab spawn "$1" ovsdb -- ovsdb-server /var/lib/nova/ovs.db --remote=punix:/run/openvswitch/db.sock
-    eventually on "$1" ovs-vsctl --no-wait init
+    eventually on "$1" ovs-vsctl --no-wait list Open_vSwitch
+    on "$1" ovs-vsctl --no-wait init
     lab spawn "$1" vswitchd -- /usr/lib/openvswitch-switch/ovs-vswitchd --disable-system
     on "$1" ovs-vsctl -t 60 --may-exist add-br br-int -- set bridge br-int datapath_type=netdev
 }

@@ -84,7 +84,8 @@ provider_network() { # HOST NUMBER
 compute_up() { # HOST [ceph]
     switch_up "$1"
     provider_network "$1" $((${1#a} + 3))
-    eventually on "$1" ip link set br-int master br0 up
+    eventually on "$1" ip link show br-int
+    on "$1" ip link set br-int master br0 up
     nova_conf "$1"
     if [[ ${2:-} == ceph ]]; then
         ceph_up "$1"

@@ -24,7 +24,7 @@ join_host() { # HOST INVITER
 await_cluster() {
     local host
     for host in "${HOSTS[@]}"; do
-        eventually says "$host" status ".carrier_up and [.hosts[] | select(.state == \"alive\" and .hypervisor_up)][$((${#HOSTS[@]} - 1))]"
+        eventually says "$host" status ".carrier_up and [.hosts[] | select(.state == \"alive\" and .hypervisor_up and .vms_told)][$((${#HOSTS[@]} - 1))]"
     done
 }
 
@@ -47,7 +47,7 @@ says() { # HOST COMMAND FILTER
 }
 
 misses() { says "$1" status "any(.hosts[]; .name == \"$2\" and .state != \"alive\" and .state != \"suspected\")"; } # AT HOST
-can_recover() { misses "$@" && expect_json status "any(.hosts[]; .name == \"$1\" and .hypervisor_up)"; } # AT LOST_HOST
+can_recover() { misses "$@" && expect_json status "any(.hosts[]; .name == \"$1\" and .hypervisor_up and .vms_told)"; } # AT LOST_HOST
 lists() { says "$1" vms "any(.[]; .name == \"$2\" and .host == \"$3\")"; } # AT VM HOST
 owned_by() { says "$1" owners "[.vms[] | select(.name == \"$2\") | .owners[].host] == [\"$3\"]"; } # AT VM HOST
 is_fenced() { says "$1" owners "any(.fenced[]; .name == \"$2\" and (.fence | tostring | test(\"$3\")))"; } # HOST VM PATTERN
@@ -118,6 +118,9 @@ expect_starts() { # HOST VM COUNT
     count=$(starts "$1" "$2")
     expect_equal "starts of $2 at $1" "$count" "$3"
 }
+
+# The daemon repeats a start that the hook has refused, such as an autostart, and may come first.
+start_unless_running() { virsh_at "$1" start "$2" || expect_state "$1" "$2" running; } # HOST VM
 
 expect_start_refused() { # HOST VM
     if virsh_at "$1" start "$2" 2>"$WORK/refusal"; then fail "$2 started at $1"; fi

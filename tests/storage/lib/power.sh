@@ -100,11 +100,12 @@ expect_booted() { # FROM TO VM [MOST_COMMITS_LOST]
 # Slows the link down, and has Lifeboat measure it.
 thin_link() { # RATE
     lab wan set --rate "$1"
-    eventually measures_link
+    await_contact
+    measure_link
 }
 
 # `doctor` may fail for other findings.
-measures_link() {
+measure_link() {
     lifeboat doctor --measure --json >"$WORK/doctor.json" || true
     jq -se '.[0].links[0].measurement.bytes_per_sec > 0' "$WORK/doctor.json" || fail "$(<"$WORK/doctor.json")"
 }

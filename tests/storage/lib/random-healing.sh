@@ -82,7 +82,7 @@ follow_runbook() { # VM
         undefine_leftovers "$1"
     elif ((${#owners[@]} == 1)) && clear_for_start "${owners[0]}" "$1"; then
         echo "${owners[0]}# virsh start $1"
-        start_at "${owners[0]}" "$1" && return
+        if virsh_at "${owners[0]}" start "$1" || runs "$1"; then return; fi
         # A VM that waits for a removed host stays held.
         [[ -n $had_removal ]] && operate "${owners[0]}" unfence "$1" --yes --not-held
     elif ((${#owners[@]} == 0)) && [[ -n ${interrupted[$1]:-} ]]; then
@@ -104,10 +104,10 @@ await_standbys() { # HOST VM
             eventually says "$host" owners "any(.vms[]; .name == \"$2\" and any(.awaited[]; . == \"$host\"))"
         done
     else
-        [[ -z $had_removal ]] || eventually lifeboat_at "$1" protect "$2" --to "$(site_of "$(next_host "$1")")" --every 20s
-        eventually has_new_recovery_point "$1" "$2"
+        await_rest "$1" "$2"
+        [[ -z $had_removal ]] || lifeboat_at "$1" protect "$2" --to "$(site_of "$(next_host "$1")")" --every 20s
+        await_replica "$1" "$2"
+        lifeboat_at "$1" protect "$2" --wait --json >"$WORK/protect.json"
         standbys[$2]=$(jq -r '.replicas[0].replica_host' "$WORK/protect.json")
     fi
 }
-
-has_new_recovery_point() { lifeboat_at "$1" protect "$2" --wait --json >"$WORK/protect.json"; } # HOST VM

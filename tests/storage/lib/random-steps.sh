@@ -137,7 +137,9 @@ do_reconnect() {
 # Migrations from HOST to OTHER_HOST
 
 has_moved() { ! has_copy "$1" "$3" && [[ $(state "$2" "$3") == running ]]; }
-order_move() { within 10 lifeboat_at "$1" evacuate --from "$1" --to "$(site_of "$2")" --vm "$3" --yes --detach "${@:5}"; }
+order_move() {
+    within 10 lists "$1" "$3" "$1" && lifeboat_at "$1" evacuate --from "$1" --to "$(site_of "$2")" --vm "$3" --yes --detach "${@:5}"
+}
 start_moving() { order_move "$@" && within 20 is_active "$2" "$3"; }
 
 cancel_evacuations() { # HOST
@@ -262,6 +264,18 @@ must_recover() {
     return 1
 }
 
+# Each host that may take part misses the lost one, hears the other, and has no earlier recovery in progress.
+await_recovery_hosts() {
+    local host
+    local -a involved=("$1")
+    ! in_contact "$1" "$4" || involved+=("$4")
+    await_contact "${involved[@]}"
+    for host in "${involved[@]}"; do
+        eventually knows_contacts "$host" "$2"
+        eventually says "$host" status 'all(.operations[]; .kind != "recover" or (.state | test("active|cancelling") | not))'
+    done
+}
+
 # A VM that was last seen shut off is only defined.
 recover_and_start() {
     local host
@@ -277,8 +291,8 @@ do_recover() {
     prepare_recovery "$@"
     before=$(runners "$3")
     if must_recover "$@"; then
-        eventually recover_and_start "$@"
-        cat "$WORK/polled"
+        await_recovery_hosts "$@"
+        recover_and_start "$@" || fail "$3 was not recovered"
         [[ -n $before ]] || took_effect required_recovery
     else
         recover_and_start "$@" || true
@@ -317,7 +331,7 @@ do_unfence() {
     home[$3]=''
     allow_older_disk "$3"
     operate "$1" unfence "$3" --yes || return 0
-    eventually start_at "$1" "$3"
+    start_unless_running "$1" "$3"
     took_effect unfence
 }
 
@@ -331,8 +345,6 @@ do_unfence_former() {
     do_unfence "$@"
     if runs "$3"; then took_effect unfence_former; fi
 }
-
-start_at() { virsh_at "$1" start "$2" || [[ $(state "$1" "$2") == running ]]; } # HOST VM
 
 # These guests cannot boot, so the test fails. The copy stays, for the next steps to meet.
 can_drill() { in_contact "$1" "$2" && [[ $3 != shared ]]; }

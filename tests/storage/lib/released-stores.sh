@@ -47,6 +47,7 @@ start_on_stores_of() { # COMMIT
     done
 
     read -r vm time sum <<<"${points[0]}"
-    eventually recover_at b1 --from a1 db --at "$time"
+    eventually can_recover b1 a1
+    recover_at b1 --from a1 db --at "$time"
     expect_runs_with b1 db 1
 }

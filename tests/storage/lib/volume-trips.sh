@@ -52,8 +52,8 @@ evacuate_and_return() {
     expect_thin_trip "$before" "leaving"
     eventually is_on_file b1 db
     guest_has_mark b1 db 1
-    eventually expect_manager_refused a1 db 'b1 has it'
-    eventually lifeboat_at b1 protect db --wait
+    expect_manager_refused a1 db 'b1 has it'
+    lifeboat_at b1 protect db --wait
     expect_thin_trip "$before" "leaving, and the first replica at home"
     change_a_little b1
     mark b1 db 2
@@ -63,7 +63,7 @@ evacuate_and_return() {
     lifeboat_at b1 restore --yes
     expect_thin_trip "$before" "returning"
     expect_home_again 2
-    eventually lifeboat_at a1 protect db --wait
+    lifeboat_at a1 protect db --wait
     expect_thin_trip "$before" "returning, and the next replica"
     expect_equal "the volume" "$(contents a1 "$VOLUME")" "$away"
 }
@@ -80,7 +80,8 @@ recover_and_return() {
     await_cluster
     expect_manager_refused a1 db 'must not start'
     volume_has_mark a1 3 10M
-    eventually lifeboat_at b1 restore --yes
+    await_rest b1 db
+    lifeboat_at b1 restore --yes
     expect_home_again 4
     if volume_has_mark a1 3 10M; then fail "the volume has a write that the VM had lost"; fi
     is_kept 3

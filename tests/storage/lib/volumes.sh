@@ -58,6 +58,7 @@ share() { # SETTING HOST...
 }
 
 sent_kib() { lab wan stats | jq '(.A.out_bytes + .B.out_bytes) / 1024 | floor'; }
+has_sent() { (($(sent_kib) > $1)); } # KIB
 
 # What a manager does to start a VM: it knows only its own definition.
 redefine() { # HOST VM

@@ -28,7 +28,7 @@ use crate::{
             snapshots::{self, Snapshot},
             xml::{self, Query},
         },
-        durable,
+        durable, hold,
         needs::{Item, rewrite, wiring},
     },
 };
@@ -89,6 +89,7 @@ pub(crate) fn create(domain: &Domain, disks: &[&Item]) -> Result<(), Failure> {
         | sys::VIR_DOMAIN_SNAPSHOT_CREATE_REUSE_EXT
         | sys::VIR_DOMAIN_SNAPSHOT_CREATE_ATOMIC;
     let snapshot = format!("<domainsnapshot><disks>{entries}</disks></domainsnapshot>");
+    hold::at("overlay");
     Ok(domain.create_snapshot_xml(&snapshot, flags).map(drop)?)
 }
 
