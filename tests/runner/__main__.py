@@ -18,11 +18,12 @@ import sys
 from pathlib import Path
 
 from . import catalog
+from .passes import Pass, Passes
 from .pool import Pool
 from .process import Verdict
 from .project import Project
 from .run import Run
-from .schedule import FIXED, Invalid, Schedule, passed_text, read_passed, slice_of
+from .schedule import FIXED, Invalid, Schedule, slice_of
 from .step import Kind
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -50,37 +51,38 @@ def parse_arguments() -> argparse.Namespace:
 
 
 def print_groups(schedule: Schedule) -> None:
-    passed = read_passed(PASSED.read_text())
+    passes = Passes(PASSED.read_text(), schedule)
     for group in schedule.groups():
         steps = [step for step in schedule.select([group]) if step.name in schedule.members(group)]
-        last = f", last passed on {passed[group][0]} at {passed[group][1]}" if group in passed else ""
-        print(f"{group}: {schedule.cost_s(steps)} processor seconds{last}")
+        last = passes.of_group(group)
+        when = f", last passed on {last.time} at {last.revision}" if last else ""
+        print(f"{group}: {schedule.cost_s(steps)} processor seconds{when}")
         print(*(f"    {step.name}" for step in steps), sep="\n")
 
 
 def oldest_long_group(project: Project, schedule: Schedule) -> str:
-    passed = read_passed(PASSED.read_text())
-    groups = [group for group in schedule.groups() if group.startswith("long-")]
-    group = min(groups, key=lambda it: passed.get(it, ("", "")))
-    if group not in passed:
+    passes = Passes(PASSED.read_text(), schedule)
+    group = passes.oldest_long_group()
+    last = passes.of_group(group)
+    if not last:
         return f"The group {group} has never passed. Run it with: tests/run {group}"
-    date, revision = passed[group]
-    commits = project.commits_since(revision)
+    commits = project.commits_since(last.revision)
     age = "" if commits is None else f", {commits} commits ago"
-    return f"The oldest long group last passed on {date} at {revision}{age}. Run it with: tests/run {group}"
+    return f"The oldest long group last passed on {last.time} at {last.revision}{age}. Run it with: tests/run {group}"
 
 
-def record_passes(schedule: Schedule, run: Run, groups: list[str], revision: str | None) -> list[str]:
+def record_passes(schedule: Schedule, run: Run, revision: str | None) -> list[str]:
     """Returns what to tell the user."""
-    passed_steps = {result.step.name for result in run.results if result.verdict is Verdict.PASSED}
-    groups = [it for it in groups if it.startswith(("slice-", "long-")) and passed_steps >= set(schedule.members(it))]
-    if not groups:
+    passes = Passes(PASSED.read_text(), schedule)
+    names = passes.tracked(result.step.name for result in run.results if result.verdict is Verdict.PASSED)
+    if not names:
         return []
     if not revision:
-        return [f"The pass of {', '.join(groups)} is not recorded, because the files differed from the last commit."]
-    today = datetime.date.today().isoformat()
-    PASSED.write_text(passed_text(read_passed(PASSED.read_text()) | dict.fromkeys(groups, (today, revision))))
-    return [f"Recorded the pass of {', '.join(groups)}. Commit tests/schedule/passed."]
+        return ["The passes are not recorded, because the files differed from the last commit."]
+    now = datetime.datetime.now(datetime.timezone.utc)
+    passes.record(names, Pass(f"{now:%Y-%m-%dT%H:%M}", revision))
+    PASSED.write_text(passes.text())
+    return ["The passes are recorded. Commit tests/schedule/passed."]
 
 
 def record_costs(project: Project, run: Run, was_cold: bool) -> None:
@@ -122,7 +124,7 @@ def run_steps(project: Project, schedule: Schedule, options: argparse.Namespace)
     if options.record:
         record_costs(project, run, was_cold)
     if options.full or options.names:
-        notes += record_passes(schedule, run, names, revision if revision == project.revision() else None)
+        notes += record_passes(schedule, run, revision if revision == project.revision() else None)
     return run.summarise(steps, notes)
 
 

@@ -6,7 +6,7 @@ The budgets are checked against the recorded costs, and never against a timer.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from .step import Step
@@ -42,6 +42,8 @@ class Entry:
     @property
     def load(self) -> float:
         """The processors that the step keeps busy, on average."""
+        if self.group.startswith("long-") and not self.elapsed_s:
+            return UNRECORDED.load
         return self.processor_s / max(self.elapsed_s, 1)
 
 
@@ -136,16 +138,3 @@ def slice_of(counter: str) -> str:
     if not counter.strip().isdecimal():
         raise Invalid("tests/schedule/counter must hold one whole number")
     return SLICES[int(counter) % len(SLICES)]
-
-
-def read_passed(text: str) -> dict[str, tuple[str, str]]:
-    """The date and the revision at which each group last passed."""
-    rows = [words for line in text.splitlines() if (words := line.split("#")[0].split())]
-    if any(len(words) != 3 for words in rows):
-        raise Invalid("tests/schedule/passed: each line must have a group, a date and a revision")
-    return {group: (date, revision) for group, date, revision in rows}
-
-
-def passed_text(passed: Mapping[str, tuple[str, str]]) -> str:
-    header = "# When each group last passed as a whole. `tests/run GROUP` writes this.\n"
-    return header + "".join(f"{group:<15} {' '.join(passed[group])}\n" for group in sorted(passed, key=_group_order))
