@@ -34,8 +34,9 @@ has_stopped() { tripped b1 || [[ $(state b1 "$vm") == running ]]; }
 # After its boot, the host may lack the proof for a failover. An operator then recovers the VM.
 finish_recovery() {
     eventually can_recover b1 a1
-    # The daemon may resume or begin the failover at any moment, and then refuses a second recovery.
-    [[ $(state b1 "$vm") == running ]] || lifeboat_at b1 recover "$vm" --from A --source-is-off || true
+    # The daemon continues a failover that it has stored, and refuses a second recovery until that has ended.
+    eventually says b1 status 'all(.operations[]; .state != "active")'
+    [[ $(state b1 "$vm") == running ]] || lifeboat_at b1 recover "$vm" --from A --source-is-off
     eventually runs_with b1 "$vm" 2
 }
 

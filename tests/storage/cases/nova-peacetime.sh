@@ -10,7 +10,8 @@ create 1 a1
 vm=$(domain 1)
 eventually says a1 vms 'any(.[]; .manager_name == "s1")'
 lifeboat policy s1 --priority 77
-lifeboat protect s1 --to B --every 5s --wait
+# Rounds begin only between the operations, because libvirt refuses a snapshot or a migration during a round.
+lifeboat protect s1 --to B --every 1h --wait
 
 is_still_protected() { # HOST BYTE
     eventually echoes b1 11
