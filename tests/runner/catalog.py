@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterator
+from dataclasses import replace
 
 from . import programs
 from .project import Project
+from .schedule import Invalid
 from .step import Kind, Step
 
 PREVIOUS_RELEASE = "224fcb66"
 LAB_PARTS = 4
+CASE_PARTS = {"power-cut-sweep": "KINDS"}
+"""The cases that take too long for one step. Each word of this variable's default is a step of its own."""
 CARGO = "--locked --release --package lifeboat-features"
 WITH_LIBVIRT = "--features lifeboat-features/libvirt"
 
@@ -109,4 +114,14 @@ def _cases(project: Project) -> Iterator[Step]:
             command = f"bash -ec 'OLD=$(tests/compat/build-release {PREVIOUS_RELEASE}) {command}'"
             needs.append("build:previous-release")
         lock = "browser" if "browser/run" in text else None
-        yield _step(f"case:{file.stem}", Kind.TIMED, command, *needs, lock=lock, SYNCS="all")
+        step = _step(f"case:{file.stem}", Kind.TIMED, command, *needs, lock=lock, SYNCS="all")
+        yield from _parts(project, step, text, CASE_PARTS[file.stem]) if file.stem in CASE_PARTS else [step]
+
+
+def _parts(project: Project, case: Step, text: str, variable: str) -> Iterator[Step]:
+    default = re.search(rf"\$\{{{variable}:-([\w ]+)\}}", text)
+    if not default:
+        raise Invalid(f"{case.name} has no default for {variable}; correct CASE_PARTS in tests/runner/catalog.py")
+    for value in default[1].split():
+        settings = {variable: value, "LOGS": str(project.target / "storage" / value)}
+        yield replace(case, name=f"{case.name}:{value}", environment={**case.environment, **settings})
