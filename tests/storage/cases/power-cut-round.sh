@@ -74,6 +74,8 @@ for step in $SYNCS; do
     expect_points $((version - 1))
     lab wan heal
     all_ready
+    # The repetition of the failed round must not meet the next change.
+    await_replica a1 db
     round
 done
 # The number of syncs varies a little from round to round.
