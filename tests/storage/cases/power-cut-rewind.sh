@@ -36,7 +36,8 @@ expect_recovered() { # VM
     eventually has_no_overlay b1 "$1"
     has_mark b1 "$(disk_of b1 "$1")" 2
     expect_marks b1 "$1" '1 2 3 4'
-    [[ ${AGAIN:-} != soon ]] || has_mark b1 "$(on b1 find "$IMAGES" -name "$1.*overlay.qcow2.lifeboat-kept-*")" 3
+    # After a cut that follows the recovery, the second recovery keeps a further overlay.
+    [[ ${AGAIN:-} != soon ]] || has_mark b1 "$(on b1 find "$IMAGES" -name "$1.*overlay.qcow2.lifeboat-kept-*" | sort | sed -n 1p)" 3
 }
 
 time=$(prepare v0)
