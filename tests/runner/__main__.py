@@ -20,7 +20,7 @@ from pathlib import Path
 from . import catalog
 from .passes import Pass, Passes
 from .pool import Pool
-from .process import Verdict
+from .process import Result
 from .project import Project
 from .run import Run
 from .schedule import FIXED, Invalid, Schedule, slice_of
@@ -71,32 +71,28 @@ def oldest_long_group(project: Project, schedule: Schedule) -> str:
     return f"The oldest long group last passed on {last.time} at {last.revision}{age}. Run it with: tests/run {group}"
 
 
-def record_passes(schedule: Schedule, run: Run, revision: str | None) -> list[str]:
+def record_pass(schedule: Schedule, name: str, revision: str | None) -> str | None:
     """Returns what to tell the user."""
     passes = Passes(PASSED.read_text(), schedule)
-    names = passes.tracked(result.step.name for result in run.results if result.verdict is Verdict.PASSED)
-    if not names:
-        return []
+    if not passes.tracked([name]):
+        return None
     if not revision:
-        return ["The passes are not recorded, because the files differed from the last commit."]
+        return "Some passes are not recorded, because the files differed from the last commit."
     now = datetime.datetime.now(datetime.timezone.utc)
-    passes.record(names, Pass(f"{now:%Y-%m-%dT%H:%M}", revision))
+    passes.record([name], Pass(f"{now:%Y-%m-%dT%H:%M}", revision))
     PASSED.write_text(passes.text())
-    return ["The passes are recorded. Commit tests/schedule/passed."]
+    return "The passes are recorded. Commit tests/schedule/passed."
 
 
-def record_costs(project: Project, run: Run, was_cold: bool) -> None:
+def record_cost(project: Project, result: Result) -> None:
     # Read again, so that edits made during the run stay.
     schedule = Schedule(STEPS.read_text(), catalog.steps(project))
-    for result in run.results:
-        # A build that finds earlier work says nothing about its cost in CI.
-        if result.verdict is Verdict.PASSED and (was_cold or result.step.kind is not Kind.BUILD):
-            schedule.record(result.step.name, round(result.processor_s), round(result.elapsed_s))
+    schedule.record(result.step.name, round(result.processor_s), round(result.elapsed_s))
     STEPS.write_text(schedule.text())
 
 
 def run_steps(project: Project, schedule: Schedule, options: argparse.Namespace) -> bool:
-    notes = []
+    notes: list[str] = []
     if options.quick:
         names = ["quick"]
     elif options.full:
@@ -112,19 +108,26 @@ def run_steps(project: Project, schedule: Schedule, options: argparse.Namespace)
         raise Invalid("these steps install packages and start guests; run them as root, or use --quick")
 
     revision, was_cold = project.revision(), not (project.target / "release").exists()
+
+    def record(result: Result) -> None:
+        """Writes at once, so that a run which is killed keeps what has passed."""
+        # A build that finds earlier work says nothing about its cost in CI.
+        if options.record and (was_cold or result.step.kind is not Kind.BUILD):
+            record_cost(project, result)
+        if options.full or options.names:
+            note = record_pass(schedule, result.step.name, revision if revision == project.revision() else None)
+            if note and note not in notes:
+                notes.append(note)
+
     run = Run(ROOT, project.environment(), project.target / "steps")
     if not options.record:
         subprocess.run([ROOT / "tests/dependency-cache", "restore"], check=True)
     print(f"Running {len(steps)} steps. Their output is in {project.target / 'steps'}.", flush=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        run.execute(Pool(steps, schedule.entry, PROCESSORS, options.load))
+        run.execute(Pool(steps, schedule.entry, PROCESSORS, options.load), record)
     except KeyboardInterrupt:
         notes.append("The run was interrupted.")
-    if options.record:
-        record_costs(project, run, was_cold)
-    if options.full or options.names:
-        notes += record_passes(schedule, run, revision if revision == project.revision() else None)
     return run.summarise(steps, notes)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from .pool import Pool
@@ -23,7 +24,7 @@ class Run:
         self._running: list[Process] = []
         self.results: list[Result] = []
 
-    def execute(self, pool: Pool) -> None:
+    def execute(self, pool: Pool, on_pass: Callable[[Result], None]) -> None:
         """Returns when all steps have ended. After an exception, it ends those that run."""
         self._logs.mkdir(parents=True, exist_ok=True)
         try:
@@ -33,6 +34,8 @@ class Run:
                     self._running.append(Process(step, self._root, self._environment, self._logs))
                 for result in self._collect():
                     self._add(result)
+                    if result.verdict is Verdict.PASSED:
+                        on_pass(result)
                     if lost := pool.end(result.step, result.verdict is Verdict.PASSED):
                         print(f"{len(lost)} steps cannot run without {result.step.name}", flush=True)
         finally:

@@ -18,10 +18,10 @@ def shell(name, script, **options):
     return Step(name, Kind.TIMED, ("sh", "-c", script), **options)
 
 
-def run(*steps):
+def run(*steps, on_pass=lambda _: None):
     with tempfile.TemporaryDirectory() as directory, contextlib.redirect_stdout(io.StringIO()) as output:
         it = Run(Path(directory), dict(os.environ), Path(directory) / "logs")
-        it.execute(Pool(steps, lambda _: UNRECORDED, 2, 2))
+        it.execute(Pool(steps, lambda _: UNRECORDED, 2, 2), on_pass)
         return it.summarise(list(steps), []), output.getvalue().splitlines(), it.results
 
 
@@ -34,6 +34,17 @@ class Results(unittest.TestCase):
         has_passed, lines, _ = run(shell("a", "echo FAILED at line 3; exit 1"), shell("b", "true", needs=("a",)))
         self.assertEqual((has_passed, lines[-1]), (False, "0 passed, 2 failed"))
         self.assertIn("    FAILED at line 3", lines)
+
+    def test_each_pass_is_reported_before_the_next_step_starts(self):
+        steps = [shell("a", "true"), shell("b", "test -e logs/a.passed", needs=("a",)), shell("c", "false")]
+        passed = []
+
+        def on_pass(result):
+            passed.append(result.step.name)
+            result.log.with_suffix(".passed").touch()
+
+        run(*steps, on_pass=on_pass)
+        self.assertEqual(passed, ["a", "b"])
 
     def test_a_missing_program_or_missing_output_fails(self):
         steps = [Step("a", Kind.BUILD, ("./absent",)), shell("b", "echo 0 ran", must_print="[1-9] ran")]
