@@ -4,7 +4,8 @@
 //!
 //! Invariants:
 //! - [`Direct::SourceGone`] is never sent again for a revoked attempt, not after a restart either;
-//! - such a VM is in doubt until a live host reports it as running.
+//! - such a VM is in doubt until a live host reports it as running. If this host has its permit again, the doubt also
+//!   ends when the hypervisor no longer shows it as migrated: it has been removed, or is an ordinary shut-off VM.
 
 use alloc::{string::String, vec::Vec};
 use core::{ops::Deref, time::Duration};
@@ -71,12 +72,6 @@ impl InDoubt {
         self.all.values().filter(|one| !one.found).count()
     }
 
-    /// The names of the VMs that were committed to a node and that no host has reported running.
-    pub(crate) fn names_of(&self, node: NodeId) -> impl Iterator<Item = String> + '_ {
-        let open = self.all.values().filter(move |one| one.departure.to == node && !one.found);
-        open.map(|one| one.departure.vm.name.clone())
-    }
-
     /// Those VMs, each with the host that it was committed to.
     pub(super) fn destinations(&self) -> impl Iterator<Item = (VmId, NodeId)> {
         self.all.iter().filter(|(_, one)| !one.found).map(|(id, one)| (id.vm, one.departure.to))
@@ -128,12 +123,24 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         Some(Handover::MayBeStale { vm: &copy.vm.name, source: &source }.text())
     }
 
+    /// The names of the VMs in doubt that were committed to a node, and that this host has not taken back.
+    pub(crate) fn names_revoked_from(&self, node: NodeId) -> Vec<String> {
+        let open = self.state.in_doubt.all.values().filter(|one| !one.found);
+        open.map(|one| &one.departure)
+            .filter(|it| it.to == node && !self.permits.has_permit(it.vm.id))
+            .map(|it| it.vm.name.clone())
+            .collect()
+    }
+
     /// The VMs in doubt, each with its reason.
     pub(crate) fn listed_in_doubt(&self, now: Instant) -> impl Iterator<Item = (&Vm, String)> {
         let open = self.state.in_doubt.all.values().filter(|one| !one.found);
         open.map(move |one| {
             let to = self.local.directory.name(one.departure.to);
             let reason = match one.gone_there {
+                _ if self.permits.has_permit(one.departure.vm.id) => {
+                    Handover::AwaitsStartAtSource { to: &to }.text()
+                }
                 true => Handover::NoCopyThere { to: &to }.text(),
                 false if self.cluster.observed().is_up(now, one.departure.to) => {
                     Handover::DeclaredDeadAndBack { to: &to }.text()
@@ -208,7 +215,6 @@ impl Migrations<'_, &mut State> {
         fx.out(Output::CloseMove { id });
         let (name, to) = (&departure.vm.name, self.local.directory.name(departure.to));
         let said = match why {
-            // This host has the permit again. Nothing else tells the operator that the VM waits for a boot.
             RevokeReason::Unfenced if self.permits.is_enabled() && !self.permits.runs(vm) => {
                 Some((NoticeKind::Vm, Handover::OffAtSource { name, to: &to }.text()))
             }
@@ -224,6 +230,24 @@ impl Migrations<'_, &mut State> {
             fx.vm_notice(kind, vm, departure.evacuation, text);
         }
         fx.urgent();
+    }
+
+    /// This host has the permit of a VM again, whose guest had left in a live migration.
+    pub(super) fn revoke_with_permit(&mut self, vm: VmId, fx: &mut Effects) {
+        if self.state.departures.get(vm).is_some_and(|one| one.is_gone()) {
+            self.revoke(vm, RevokeReason::Unfenced, fx);
+        }
+        self.forget_stale_definition(vm, fx);
+        fx.out(Output::Look { vm });
+    }
+
+    /// The hypervisor has said what it has of a VM. It does not list one that shows as migrated.
+    pub(super) fn revoked_inspected(&mut self, vm: VmId, copy: Copy, fx: &mut Effects) {
+        if copy != Copy::MovedAway && self.state.in_doubt.is_open(vm) && self.permits.has_permit(vm)
+        {
+            self.state.in_doubt.note_found(vm);
+            fx.urgent();
+        }
     }
 
     fn save_revoked(&mut self, id: MoveId, one: Revoked, fx: &mut Effects) {
@@ -300,6 +324,9 @@ impl Migrations<'_, &mut State> {
                 }
                 .text();
                 fx.vm_notice(NoticeKind::Vm, id.vm, one.departure.evacuation, text);
+            }
+            if !one.found && self.permits.has_permit(id.vm) {
+                fx.out(Output::Look { vm: id.vm });
             }
             if one.found && one.gone_there {
                 self.state.in_doubt.all.remove(&id);

@@ -428,6 +428,7 @@ impl Migrations<'_, &mut State> {
         }
         if !outgoing {
             self.return_inspected(now, vm, copy, fx);
+            self.revoked_inspected(vm, copy, fx);
             self.guest_inspected(now, vm, copy, fx);
         }
         if let Some(departure) = self.state.departures.get_mut(vm) {

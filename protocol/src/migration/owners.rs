@@ -152,7 +152,7 @@ impl Migrations<'_, &mut State> {
         let arrival = self.state.arrivals.get_mut(vm);
         let abandons = match (order, arrival) {
             (Order::AbandonDeparture, _) => return self.abandon_departure(vm, fx),
-            (Order::RevokeDeparture, _) => return self.unfenced(vm, fx),
+            (Order::RevokeDeparture, _) => return self.revoke_with_permit(vm, fx),
             (Order::TakeBack, _) => return self.take_back(vm),
             (Order::KeepDeparture, _) => return self.decide_alone(now, vm, fx),
             (_, None) => false,

@@ -276,7 +276,7 @@ impl Node {
 
     /// VMs whose commit to a node has been revoked, by name.
     pub fn not_given_to(&self, node: NodeId) -> Vec<String> {
-        self.migration().in_doubt().names_of(node).collect()
+        self.migration().names_revoked_from(node)
     }
 
     /// Whether this node knows an evacuation.

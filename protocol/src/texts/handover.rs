@@ -67,6 +67,9 @@ texts! {
     OffAtSource { name: &'a str, to: &'a str } =>
         "withdrew the handover of {name} to {to}; this host has the VM again, and it is off; boot \
          it with `virsh start`",
+    AwaitsStartAtSource { to: &'a str } [CopyLost] =>
+        "it is off, because its handover to {to} was withdrawn; boot it on this host with \
+         `virsh start`",
     StartedAtSource { name: &'a str, to: &'a str } [CommitWithheld] =>
         "{name} was started here after its handover to {to}, so a copy waiting there will not be \
          resumed; `virsh destroy` that copy",

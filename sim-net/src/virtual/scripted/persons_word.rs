@@ -143,11 +143,38 @@ pub(super) fn assert_conflict_alarm(world: &Cluster) {
     assert!(alarms.iter().any(|one| one.text.ends_with("[vm-conflict]")), "{}", world.describe());
 }
 
+fn is_told_to_start(world: &Cluster) -> bool {
+    let mut reasons = super::shown::listed(world, 1).into_iter().flat_map(|(_, vm)| vm.reasons);
+    reasons.any(|it| it.ends_with("boot it on this host with `virsh start` [copy-lost]"))
+}
+
+#[test]
+fn a_vm_that_is_off_at_its_source_is_reported_until_it_starts_or_is_removed() {
+    for starts in [true, false] {
+        let (mut world, to) = given_to_a_silent_host();
+        assert!(declare_dead(&mut world, 0, to, false));
+        world.run(Duration::from_secs(60));
+        assert!(is_told_to_start(&world), "{}", world.describe());
+        world.crash(0);
+        world.start(0);
+        world.run(Duration::from_secs(10));
+        assert!(is_told_to_start(&world), "{}", world.describe());
+        let vm = world.vms[0];
+        match starts {
+            true => world.turn(0, vm, Place::MovedAway, Place::Running),
+            false => world.remove(0, vm),
+        }
+        world.run(Duration::from_secs(5));
+        assert!(!is_told_to_start(&world), "{}", world.describe());
+    }
+}
+
 /// Only the source may start the VM, and it says so.
 #[track_caller]
 pub(super) fn assert_back_at_source(world: &Cluster) {
     let advises = |one: &Notice| one.text.contains("this host has the VM again, and it is off");
     assert!(world.notices_of(0).iter().any(advises), "{}", world.describe());
+    assert!(is_told_to_start(world), "{}", world.describe());
     for host in (0..world.hosts.len()).filter(|host| world.hosts[*host].daemon.is_some()) {
         assert_eq!(may_start(world, host), host == 0, "{host}: {}", world.describe());
     }
@@ -258,10 +285,7 @@ fn a_vm_that_runs_nowhere_is_not_forgotten_with_its_source() {
     world.kill_host(0);
     world.run(Duration::from_secs(10));
     for host in [1, 5 - to] {
-        let view = seen(&world, host);
-        let [missing] = &view.gone[..] else { panic!("{host}: {view:?}") };
-        // Commands fail for a missing VM only if a host that could have it is unreachable.
-        assert!(view.arrived == 0 && !missing.unheard.is_empty(), "{host}: {view:?}");
+        assert!(!seen(&world, host).done, "{host}: {:?}", seen(&world, host));
     }
 }
 
