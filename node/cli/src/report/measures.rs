@@ -52,11 +52,15 @@ pub(super) fn table_of_measures(
     not_counted: usize,
 ) -> String {
     let why = why_faster(measures, saved);
+    // A migration within a site uses no link between sites.
+    let has_capacity = measures.capacity_bytes_per_sec > 0;
     let bound = |took: u64, bound: u64| match took < bound {
+        _ if !has_capacity => String::new(),
         false => format!("{} if every byte were sent", time(bound)),
         true => format!("{} if every byte were sent; {why}", time(bound)),
     };
     let score = match measures.score < 1.0 {
+        _ if !has_capacity => String::new(),
         false => "sqrt(total / its ideal x mean per VM / its ideal); 1.00 is every byte sent \
                   once at link capacity"
             .to_owned(),
@@ -89,26 +93,22 @@ pub(super) fn table_of_measures(
         ("compression saved", compressed, String::new()),
         (
             "link use",
-            known(
-                measures
-                    .link_use_permille
-                    .filter(|_| measures.capacity_bytes_per_sec > 0)
-                    .map(|use_of| percent(use_of, 1000)),
-            ),
-            format!(
-                "of {}, {}",
-                rate_in_both(measures.capacity_bytes_per_sec),
-                match measures.capacity_from.as_str() {
-                    "configured" => "as configured",
-                    _ => "as estimated now",
-                }
-            ),
+            known(measures.link_use_permille.filter(|_| has_capacity).map(|it| percent(it, 1000))),
+            against_capacity(measures),
         ),
-        ("score", format!("{:.2}", measures.score), score),
+        ("score", known(has_capacity.then(|| format!("{:.2}", measures.score))), score),
     ] {
         made.add_row(row([name.to_owned(), value, note]));
     }
     text(made)
+}
+
+fn against_capacity(measures: &Measures) -> String {
+    match (measures.capacity_bytes_per_sec, measures.capacity_from.as_str()) {
+        (0, _) => "no link capacity is known".to_owned(),
+        (capacity, "configured") => format!("of {}, as configured", rate_in_both(capacity)),
+        (capacity, _) => format!("of {}, as estimated now", rate_in_both(capacity)),
+    }
 }
 
 /// Of how many VMs the pause is not known: a daemon that died meanwhile has not seen it.

@@ -254,6 +254,14 @@ fn what_is_not_known_is_not_called_nothing() {
 }
 
 #[test]
+fn nothing_is_compared_with_an_unknown_capacity() {
+    let measures = Measures { capacity_bytes_per_sec: 0, ..samples::measures() };
+    let text = squeezed(&table_of_measures(&measures, None, 0));
+    assert!(text.contains("total time 26s mean time per VM 25s mean"), "{text}");
+    assert!(text.ends_with("link use unknown no link capacity is known score unknown"), "{text}");
+}
+
+#[test]
 fn a_score_below_physics_is_explained() {
     let check = |sent, saved: Option<[u64; 3]>, bytes_saved, why: &str| {
         let saved = saved.map(|[zero_bytes, deduplicated_bytes, compressed_bytes]| Saved {
