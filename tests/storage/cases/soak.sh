@@ -31,6 +31,13 @@ move() { # FROM TO
     guest_io "${2,}1" mover 0 "read -q -P $byte 8M 1M"
 }
 
+# A daemon remembers 2,000 events, and the cycles alone would take the whole hour to make so many.
+for host in a1 b1; do
+    until (($(lifeboat_at $host events --json | wc -l) >= 2000)); do
+        seq 200 | on $host xargs -P 8 -I NUMBER "$LB" protect db --resume >/dev/null
+    done
+done
+
 began=$SECONDS cycle=0
 while ((SECONDS - began < ${MINUTES:-60} * 60)); do
     byte=$((cycle++ % 255 + 1))
@@ -42,6 +49,7 @@ while ((SECONDS - began < ${MINUTES:-60} * 60)); do
     test_recovery db >/dev/null || true
     expect_json test '.vms[0].data_age_s != null'
     has_no_test_copies b1
+    sample | sed "s/^/$cycle /" >>"$WORK/samples"
     move A B
     move B A
     sample | sed "s/^/$cycle /" >>"$WORK/samples"
@@ -50,19 +58,25 @@ expect_equal "the daemons" "$(cat "$(host_path a1 /spawn/lifeboat.pid)" "$(host_
 for host in a1 b1; do has_no_alarm $host; done
 cp "$WORK/samples" "$LOGS/soak.samples"
 
-# The first half fills caches and bounded lists. Work in progress only adds, so each quarter's least value counts.
-((cycle >= 8)) || fail "$cycle cycles are too few to compare; raise MINUTES"
-echo "== the least values of the third and of the last quarter"
+# The first third fills caches and bounded lists. Work in progress only adds files, descriptors and threads, so their
+# least value counts. Memory rises and falls by a tenth all the time, so its mean counts.
+((cycle >= 9)) || fail "$cycle cycles are too few to compare; raise MINUTES"
+echo "== the second and the last third"
 awk -v cycles="$cycle" '
-    $1 > cycles / 2 {
-        key = $2 SUBSEP ($1 > cycles * 3 / 4)
+    $1 > cycles / 3 {
+        key = $2 SUBSEP ($1 > cycles * 2 / 3)
         if (!(key in least) || $3 < least[key]) least[key] = $3
+        sum[key] += $3
+        count[key]++
         names[$2]
+    }
+    function value(name, third) {
+        return name ~ /RssAnon/ ? int(sum[name, third] / count[name, third]) : least[name, third]
     }
     END {
         for (name in names) {
-            before = least[name, 0]
-            after = least[name, 1]
+            before = value(name, 0)
+            after = value(name, 1)
             grows = after > (name ~ /RssAnon|KiB/ ? before * 1.05 : before + 4)
             print name, before, after, grows ? "GROWS" : ""
             failed += grows
