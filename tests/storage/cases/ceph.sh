@@ -36,5 +36,7 @@ lacks_secret b1 "$CEPH_KEY"
 echo "== within the site"
 lifeboat evacuate --from a1 --to A --yes
 expect_output rbd virsh_at a2 dumpxml db
+# The first round on the new host has a scratch file while it runs.
+lifeboat_at a2 protect db --wait
 expect_nothing on a2 find "$IMAGES" -name '*.raw*'
 guest_has_mark a2 db 4

@@ -40,6 +40,14 @@ expect_recovered() { # VM
     [[ ${AGAIN:-} != soon ]] || has_mark b1 "$(on b1 find "$IMAGES" -name "$1.*overlay.qcow2.lifeboat-kept-*" | sort | sed -n 1p)" 3
 }
 
+# Otherwise each cut would take longer than the one before it.
+remove() { # VM
+    await_rest b1 "$1"
+    lifeboat_at b1 unprotect "$1" --yes
+    virsh_at b1 destroy "$1"
+    virsh_at b1 undefine "$1"
+}
+
 time=$(prepare v0)
 arm b1 1000
 lifeboat recover v0 --replace --at "$time" --yes
@@ -63,4 +71,5 @@ for step in ${SYNCS:-$(seq 1 3 $((last - first + 2)))}; do
     eventually says a1 status 'all(.operations[]; .state | test("active|cancelling") | not)'
     [[ $(state b1 "v$step") == running ]] || lifeboat recover "v$step" --replace --at "$time" --yes
     expect_recovered "v$step"
+    remove "v$step"
 done
