@@ -69,6 +69,7 @@ impl Migrations<'_, &mut State> {
         // The rules of release 0.2.0 would let an administrator start the VM here while it goes back.
         let can_return = !self.released.apply()
             && source.is_some_and(|it| it.heartbeat.host.hypervisor_up)
+            && !self.permits.awaits_acknowledgement(id.vm, id.source)
             && self.cluster.wire_version(id.source) >= Some(FIRST_WIRE_VERSION);
         let Some(arrival) = self.state.arrivals.by_id(id) else { return };
         if arrival.boot_refused(reason, fx) && can_return {

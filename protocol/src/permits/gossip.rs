@@ -81,6 +81,11 @@ impl<S: Deref<Target = super::State>> Permits<'_, S> {
         author.members.iter().all(|host| self.is_member(*host))
     }
 
+    /// Whether a host that could take the VM over prevents a handover to `to`, because it has not acknowledged `to`.
+    pub(crate) fn awaits_acknowledgement(&self, vm: VmId, to: NodeId) -> bool {
+        self.is_enabled() && self.unaware_of(vm, to, false).is_some()
+    }
+
     /// A host that could take the VM over without knowing that it has to ask `newcomer`. For a lent seat, and after a
     /// takeover, that may be one whose seat this host does not know.
     pub(super) fn unaware_of(&self, vm: VmId, newcomer: NodeId, is_lent: bool) -> Option<NodeId> {
