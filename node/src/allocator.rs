@@ -1,11 +1,10 @@
 //! Keeps the resident memory of a long-running process close to what it uses.
 //!
-//! By default glibc makes up to eight heaps for each processor, and each keeps most of what it has ever held.
-//! Short-lived threads take turns on them, so a process seems to grow for hours although it frees everything.
+//! By default glibc makes up to eight heaps for each processor, and each keeps much of the memory that was freed in it.
 
 use std::time::Duration;
 
-/// Fewer would make threads wait for each other while they copy disks.
+/// With one, all threads would share its lock.
 const HEAPS: libc::c_int = 2;
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 
