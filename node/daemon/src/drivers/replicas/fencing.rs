@@ -300,7 +300,7 @@ impl Service {
         if duty == Duty::Stop {
             return self.driver().stop(convert::hypervisor_id(vm)).await;
         }
-        if !self.pass_on_to_unfenced(client, vm, name).await {
+        if !self.pass_on_protection(client, vm, name).await {
             return Ok(());
         }
         if self.driver().retire(convert::hypervisor_id(vm)).await? {

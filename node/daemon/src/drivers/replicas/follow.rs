@@ -185,9 +185,9 @@ impl Service {
         Ok(self.driver().release(vm).await?)
     }
 
-    /// Call it before a copy is retired, which ends its protection. A recovery arranges its own.
-    /// Returns false while the new owner has not answered.
-    pub(super) async fn pass_on_to_unfenced(
+    /// Call it before a copy is retired, which ends its protection. A recovery arranges its own, and a migration by
+    /// Lifeboat brings it along. Returns false while the new owner is in dispute or has not answered.
+    pub(super) async fn pass_on_protection(
         &self,
         client: &Client,
         id: lifeboat_protocol::VmId,
@@ -198,7 +198,10 @@ impl Service {
             self.driver().protected().into_iter().find(|it| it.vm == vm).and_then(|it| it.terms);
         let view = self.decider.read(move |node, _| node.owner_view(id)).await;
         let owners = view.map(|view| view.owners).unwrap_or_default();
-        let (Some(terms), [(owner, Cause::Unfenced)]) = (terms, &owners[..]) else { return true };
+        let has_own = |cause| matches!(cause, Cause::Recovered | Cause::Migrated);
+        let is_needed = !owners.is_empty() && !owners.iter().any(|it| has_own(it.1));
+        let Some(terms) = terms.filter(|_| is_needed) else { return true };
+        let [(owner, _)] = &owners[..] else { return false };
         if !self.is_reachable(owner) {
             return false;
         }
