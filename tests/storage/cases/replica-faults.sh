@@ -75,6 +75,12 @@ migrate() { # COMMAND...
 # The daemon discards a partial copy and resumes a committed one by itself.
 is_decided() { [[ $(state "$there" db) != paused ]] || awaits_commit "$there"; }
 
+# `recover --at` is refused until the daemon has given up an incoming transfer.
+has_no_transfer() {
+    lifeboat_at "$there" recover --from "$here" db --dry-run --json >"$WORK/recover.json"
+    expect_json recover 'all(.vms[].findings[]?; .code != "migration-unfinished")'
+}
+
 # Follows the runbook, whatever the source's death has interrupted.
 rescue() {
     local -a point=()
@@ -85,7 +91,10 @@ rescue() {
         eventually expect_no_output paused state "$there" db
     fi
     [[ $(state "$there" db) != running ]] || return 0
-    ((cycle % 2)) || point=(--at "$(points_at "$there" db | tail -n 2 | head -n 1)")
+    if ((cycle % 2 == 0)); then
+        eventually has_no_transfer
+        point=(--at "$(points_at "$there" db | tail -n 2 | head -n 1)")
+    fi
     guest_says db '.corrupt + .panics + .both == 0'
     forget_consoles db
     lifeboat_at "$there" recover --from "$here" db --source-is-off "${point[@]}"
