@@ -66,6 +66,9 @@ evacuate_and_return() {
     lifeboat_at a1 protect db --wait
     expect_thin_trip "$before" "returning, and the next replica"
     expect_equal "the volume" "$(contents a1 "$VOLUME")" "$away"
+    eventually is_on_volume a1 db
+    # The round must leave no definition, which a restart of libvirtd would load.
+    eventually on a1 test ! -e /etc/libvirt/qemu/db.xml
 }
 
 recover_and_return() {

@@ -5,7 +5,7 @@ use std::{io, path::Path};
 
 use virt::{connect::Connect, domain::Domain, sys};
 
-use super::sync;
+use super::{remove, sync};
 use crate::libvirt::api::{
     domain::{DEFINITIONS, definition_of},
     failure::Failure,
@@ -65,6 +65,21 @@ pub(crate) fn undefine(domain: &Domain, flags: u32) -> Result<(), Failure> {
     }
     domain.undefine_flags(flags)?;
     Ok(sync_metadata(&name)?)
+}
+
+/// Call it after a snapshot or a block job. If the guest was undefined while it ran, libvirt has then stored its last
+/// definition again, and would take it for a persistent VM after its next restart.
+pub(crate) fn remove_stray_definition(domain: &Domain) -> Result<(), Failure> {
+    let file = Path::new(DEFINITIONS).join(format!("{}.xml", domain.name()?));
+    if domain.is_persistent()? || !file.try_exists()? {
+        return Ok(());
+    }
+    remove(&file)?;
+    // Somebody has defined it in this moment.
+    if domain.is_persistent()? {
+        define(&domain.connect()?, &definition_of(domain)?)?;
+    }
+    Ok(())
 }
 
 pub(crate) fn set_autostart(domain: &Domain, is_on: bool) -> Result<(), Failure> {

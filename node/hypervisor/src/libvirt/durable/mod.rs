@@ -13,8 +13,8 @@ mod tpm;
 pub(crate) use self::{
     files::{remove, sync, sync_device_state, sync_files, sync_vm},
     metadata::{
-        attach_snapshots, define, detach_snapshots, set_autostart, set_metadata, sync_autostart,
-        sync_definitions, sync_metadata, undefine,
+        attach_snapshots, define, detach_snapshots, remove_stray_definition, set_autostart,
+        set_metadata, sync_autostart, sync_definitions, sync_metadata, undefine,
     },
     tpm::TpmWrites,
 };
