@@ -37,3 +37,7 @@ await_rest b1 db
 lifeboat_at b1 policy db --restart never
 lifeboat_at b1 restore --yes
 expect_home_again 5
+
+echo "== it leaves no definition behind, although libvirt stores one when the mirror ends"
+lifeboat_at a1 evacuate --from A --to B --yes
+has_no_stored_definition a1 db

@@ -68,7 +68,7 @@ evacuate_and_return() {
     expect_equal "the volume" "$(contents a1 "$VOLUME")" "$away"
     eventually is_on_volume a1 db
     # The round must leave no definition, which a restart of libvirtd would load.
-    eventually on a1 test ! -e /etc/libvirt/qemu/db.xml
+    eventually has_no_stored_definition a1 db
 }
 
 recover_and_return() {

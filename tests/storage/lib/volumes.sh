@@ -31,6 +31,7 @@ XML
 volume_has_mark() { on "$1" qemu-io -r -U -f "${VOLUME_FORMAT:-raw}" -c "read -q -P $2 ${3:-8M} 1M" "$VOLUME"; } # HOST BYTE [OFFSET]
 guest_has_mark() { guest_io "$1" "$2" "${4:-0}" "read -q -P $3 8M 1M"; } # HOST VM BYTE [DISK_NUMBER]
 is_transient() { expect_output 'Persistent:     no' virsh_at "$1" dominfo "$2"; } # HOST VM
+has_no_stored_definition() { on "$1" test ! -e "/etc/libvirt/qemu/$2.xml"; } # HOST VM
 
 attribute() { virsh_at "$1" dumpxml "$2" --xpath "${@:3}" | cut -d'"' -f2; } # HOST VM XPATH [FLAG]
 

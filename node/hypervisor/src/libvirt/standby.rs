@@ -100,7 +100,16 @@ impl Standby for LibvirtHypervisor {
     }
 
     async fn maintain(&self) {
-        self.replication.maintain().await
+        self.replication.maintain().await;
+        if !homes::transient_vms(&self.host).is_empty() {
+            let what = "remove the stored definitions of transient VMs";
+            let remove = |host: &Arc<Host>, connection: &Connect| {
+                homes::remove_stray_definitions(host, connection)
+            };
+            if let Err(error) = self.host.client.on_storage(&self.host, what, remove).await {
+                crate::retries::failed(what, error);
+            }
+        }
     }
 
     async fn replicate(

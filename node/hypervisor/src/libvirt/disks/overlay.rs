@@ -90,8 +90,7 @@ pub(crate) fn create(domain: &Domain, disks: &[&Item]) -> Result<(), Failure> {
         | sys::VIR_DOMAIN_SNAPSHOT_CREATE_ATOMIC;
     let snapshot = format!("<domainsnapshot><disks>{entries}</disks></domainsnapshot>");
     hold::at("overlay");
-    domain.create_snapshot_xml(&snapshot, flags)?;
-    durable::remove_stray_definition(domain)
+    Ok(domain.create_snapshot_xml(&snapshot, flags).map(drop)?)
 }
 
 /// Puts an overlay on a disk of a VM that is shut off.

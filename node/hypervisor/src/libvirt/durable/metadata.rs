@@ -6,10 +6,14 @@ use std::{io, path::Path};
 use virt::{connect::Connect, domain::Domain, sys};
 
 use super::{remove, sync};
-use crate::libvirt::api::{
-    domain::{DEFINITIONS, definition_of},
-    failure::Failure,
-    snapshots::Snapshot,
+use crate::{
+    VmId,
+    libvirt::api::{
+        calls,
+        domain::{DEFINITIONS, definition_of},
+        failure::Failure,
+        snapshots::Snapshot,
+    },
 };
 
 /// Where libvirt keeps snapshots, checkpoints and managed saves.
@@ -67,19 +71,22 @@ pub(crate) fn undefine(domain: &Domain, flags: u32) -> Result<(), Failure> {
     Ok(sync_metadata(&name)?)
 }
 
-/// Call it after a snapshot or a block job. If the guest was undefined while it ran, libvirt has then stored its last
-/// definition again, and would take it for a persistent VM after its next restart.
-pub(crate) fn remove_stray_definition(domain: &Domain) -> Result<(), Failure> {
-    let file = Path::new(DEFINITIONS).join(format!("{}.xml", domain.name()?));
-    if domain.is_persistent()? || !file.try_exists()? {
+/// Removes the `file` with a VM's definition, unless libvirt has the VM as a persistent domain.
+pub(crate) fn remove_stray_definition(
+    connection: &Connect,
+    vm: VmId,
+    file: &Path,
+) -> Result<(), Failure> {
+    let persistent = || {
+        let read = |it: &Domain| Ok(it.is_persistent()?.then(|| definition_of(it)).transpose()?);
+        calls::about(connection, vm, read).map(Option::flatten)
+    };
+    if persistent()?.is_some() {
         return Ok(());
     }
-    remove(&file)?;
-    // Somebody has defined it in this moment.
-    if domain.is_persistent()? {
-        define(&domain.connect()?, &definition_of(domain)?)?;
-    }
-    Ok(())
+    remove(file)?;
+    // Somebody may have defined it in this moment.
+    persistent()?.map_or(Ok(()), |definition| define(connection, &definition).map(drop))
 }
 
 pub(crate) fn set_autostart(domain: &Domain, is_on: bool) -> Result<(), Failure> {

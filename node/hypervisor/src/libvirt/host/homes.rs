@@ -10,13 +10,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use virt::domain::Domain;
+use virt::{connect::Connect, domain::Domain};
 
 use super::{Host, metadata, switches};
 use crate::{
     HypervisorEvent, VmId,
+    files::if_present,
     libvirt::{
-        api::{domain::definition_of, failure::Failure},
+        api::{
+            domain::{DEFINITIONS, definition_of},
+            failure::Failure,
+            xml::{self, Query},
+        },
         disks::overlay,
         durable,
         needs::{IMAGES_DIRECTORY, Manifest, ties::Port},
@@ -229,6 +234,37 @@ pub(crate) fn lend_definition(
     let run = run_of(&host.config.run_directory, &manifest.name);
     host.records.homes.change(manifest.vm, |it| it.lent_definition = Some(Lent { run }))?;
     durable::define(&domain.connect()?, &definition_of(domain)?).map(drop)
+}
+
+/// The VMs whose manager keeps them transient, and that have no definition from Lifeboat.
+pub(crate) fn transient_vms(host: &Host) -> Vec<VmId> {
+    let is_transient =
+        |it: Home| it.lent_definition.is_none() && it.ties.is_some_and(|it| it.is_transient);
+    let mut vms = host.records.homes.vms();
+    vms.retain(|vm| host.records.homes.get(*vm).is_some_and(is_transient));
+    vms
+}
+
+/// libvirt stores the last definition of a guest that was undefined while it ran again after each snapshot and block job.
+/// Its next start would load that file as a persistent VM, even if the guest has left by then.
+pub(crate) fn remove_stray_definitions(host: &Host, connection: &Connect) -> Result<(), Failure> {
+    let vms = transient_vms(host);
+    if vms.is_empty() {
+        return Ok(());
+    }
+    for entry in fs::read_dir(DEFINITIONS)? {
+        let file = entry?.path();
+        if file.extension().is_none_or(|it| it != "xml") {
+            continue;
+        }
+        let Some(text) = if_present(fs::read_to_string(&file))? else { continue };
+        let document = xml::parse(&text).ok();
+        let id = document.and_then(|it| it.root_element().text_at("uuid")?.parse().ok());
+        if let Some(vm) = id.filter(|vm| vms.contains(vm)) {
+            durable::remove_stray_definition(connection, vm, &file)?;
+        }
+    }
+    Ok(())
 }
 
 /// Removes the records of VMs that have long been gone. Those that are `away` keep their ties.

@@ -243,9 +243,10 @@ impl Migrations {
         };
         let host = Arc::clone(&self.host);
         let forget = move |connection: &Connect| {
-            unless_recovered(&host, connection, vm, || calls::about(connection, vm, forget))
+            unless_recovered(&host, connection, vm, || calls::about(connection, vm, forget))?;
+            homes::remove_stray_definitions(&host, connection)
         };
-        self.host.client.call("undefine a VM", SLOW, forget).await.map(drop)
+        self.host.client.call("undefine a VM", SLOW, forget).await
     }
 
     pub(crate) async fn restore(self: &Arc<Self>, vm: VmId) -> Result<(), HypervisorError> {

@@ -69,7 +69,7 @@ pub(super) fn all(replication: &Replication, vm: VmId, domain: &Domain) -> Resul
         }
         durable::remove(file)?;
     }
-    durable::remove_stray_definition(domain)
+    Ok(())
 }
 
 /// Why a domain's overlays stay. A merge would destroy the snapshot.
