@@ -81,7 +81,13 @@ blackout a1 a2 b1
 lab power-on b1
 bridge b1 br-dr
 bridge b1 br-routed
+hold b1 inventory
 start_daemon b1
+# The hook holds it until the daemon has listed the VMs, and `owners` says so.
+await_held b1 inventory
+eventually owned_by b1 $vm b1
+is_fenced b1 $vm .
+release b1 inventory
 # libvirt may have tried before the bridges existed.
 await_release b1 $vm
 start_unless_running b1 $vm

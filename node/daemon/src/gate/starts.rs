@@ -59,7 +59,13 @@ impl Gate {
 
     /// Whether the VM's start would be refused. Changes nothing.
     pub fn holds(&self, vm: VmId, name: &str) -> bool {
-        !matches!(self.fence(&Domain { name: name.to_owned(), id: Some(vm) }), Ok(None))
+        self.fence_of(vm, name).is_some()
+    }
+
+    /// Why it would be refused. A gate that cannot be read holds every VM.
+    pub(crate) fn fence_of(&self, vm: VmId, name: &str) -> Option<Fence> {
+        let domain = Domain { name: name.to_owned(), id: Some(vm) };
+        self.fence(&domain).unwrap_or(Some(Fence::Held(Vec::new())))
     }
 
     fn fence(&self, domain: &Domain) -> io::Result<Option<Fence>> {

@@ -42,8 +42,10 @@ pub(super) async fn list(service: &Service) -> Owners {
     };
     let (mut views, listed, has_permits, older_hosts, me) = service.decider().read(read).await;
     let here = BTreeSet::from_iter(listed.iter().filter(|it| it.host == me).map(|it| it.vm.vm.id));
+    let own = views.iter().filter(|it| it.owners.iter().any(|(host, _)| *host == me));
+    let own = own.map(|it| (it.vm, it.name.clone())).collect();
     // Every member has a fence for each VM that has a record, although only a few could start it.
-    let mut fenced = service.gatekeeper().fences().await;
+    let mut fenced = service.gatekeeper().fences_or_holds(own).await;
     let has_left =
         |fence: &Fence| has_permits && matches!(fence, Fence::Away(_) | Fence::Displaced);
     fenced.retain(|vm, (_, fence)| !has_left(fence) || here.contains(vm));

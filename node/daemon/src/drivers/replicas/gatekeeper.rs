@@ -142,6 +142,21 @@ impl Gatekeeper {
         self.written.lock().await.fences.clone().unwrap_or_default()
     }
 
+    /// The same, or what the hook makes of these VMs while the protocol has yet to decide.
+    pub(crate) async fn fences_or_holds(&self, vms: Vec<(VmId, String)>) -> Fences {
+        if let Some(fences) = self.written.lock().await.fences.clone() {
+            return fences;
+        }
+        let gate = self.gate.clone();
+        let fence = move |(vm, name): (VmId, String)| {
+            gate.fence_of(vm, &name).map(|fence| (vm, (name, fence)))
+        };
+        // A panic ends the daemon.
+        spawn_blocking(move || vms.into_iter().filter_map(fence).collect())
+            .await
+            .unwrap_or_default()
+    }
+
     /// Rewrites the durable list of exposed VMs. With `only_unsure`, it keeps only those that are still held.
     pub(super) async fn narrow_exposed(
         &self,
