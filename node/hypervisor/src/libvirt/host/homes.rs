@@ -245,8 +245,8 @@ pub(crate) fn transient_vms(host: &Host) -> Vec<VmId> {
     vms
 }
 
-/// libvirt stores the last definition of a guest that was undefined while it ran again after each snapshot and block job.
-/// Its next start would load that file as a persistent VM, even if the guest has left by then.
+/// If a guest was undefined while it ran, libvirt writes its definition file again after each snapshot and block job.
+/// A restart of libvirtd would load that file as a persistent VM, even if the guest has left by then.
 pub(crate) fn remove_stray_definitions(host: &Host, connection: &Connect) -> Result<(), Failure> {
     let vms = transient_vms(host);
     if vms.is_empty() {
