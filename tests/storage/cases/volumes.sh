@@ -41,3 +41,10 @@ expect_home_again 5
 echo "== it leaves no definition behind, although libvirt stores one when the mirror ends"
 lifeboat_at a1 evacuate --from A --to B --yes
 has_no_stored_definition a1 db
+
+echo "== an administrator's definition that libvirt has not loaded is kept"
+await_rest b1 db
+on a1 cp "$SHARED/db.xml" /etc/libvirt/qemu/db.xml
+# Two runs of the upkeep.
+sleep 8
+on a1 test -e /etc/libvirt/qemu/db.xml

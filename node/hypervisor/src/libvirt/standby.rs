@@ -104,7 +104,7 @@ impl Standby for LibvirtHypervisor {
         if !homes::transient_vms(&self.host).is_empty() {
             let what = "remove the stored definitions of transient VMs";
             let remove = |host: &Arc<Host>, connection: &Connect| {
-                homes::remove_stray_definitions(host, connection)
+                homes::remove_stray_definitions(host, connection, None)
             };
             if let Err(error) = self.host.client.on_storage(&self.host, what, remove).await {
                 crate::retries::failed(what, error);

@@ -71,22 +71,24 @@ pub(crate) fn undefine(domain: &Domain, flags: u32) -> Result<(), Failure> {
     Ok(sync_metadata(&name)?)
 }
 
-/// Removes the `file` with a VM's definition, unless libvirt has the VM as a persistent domain.
+/// Removes the `file` with a VM's definition, if libvirt has the VM as a transient domain, or it `has_left` this host.
+///
+/// The file of any other VM that libvirt does not know may be a real definition, which libvirt has failed to load.
 pub(crate) fn remove_stray_definition(
     connection: &Connect,
     vm: VmId,
     file: &Path,
+    has_left: bool,
 ) -> Result<(), Failure> {
-    let persistent = || {
-        let read = |it: &Domain| Ok(it.is_persistent()?.then(|| definition_of(it)).transpose()?);
-        calls::about(connection, vm, read).map(Option::flatten)
-    };
-    if persistent()?.is_some() {
+    let is_transient = calls::about(connection, vm, |it: &Domain| Ok(!it.is_persistent()?))?;
+    if !is_transient.unwrap_or(has_left) {
         return Ok(());
     }
     remove(file)?;
     // Somebody may have defined it in this moment.
-    persistent()?.map_or(Ok(()), |definition| define(connection, &definition).map(drop))
+    let read = |it: &Domain| Ok(it.is_persistent()?.then(|| definition_of(it)).transpose()?);
+    let definition = calls::about(connection, vm, read)?.flatten();
+    definition.map_or(Ok(()), |it| define(connection, &it).map(drop))
 }
 
 pub(crate) fn set_autostart(domain: &Domain, is_on: bool) -> Result<(), Failure> {

@@ -247,7 +247,11 @@ pub(crate) fn transient_vms(host: &Host) -> Vec<VmId> {
 
 /// If a guest was undefined while it ran, libvirt writes its definition file again after each snapshot and block job.
 /// A restart of libvirtd would load that file as a persistent VM, even if the guest has left by then.
-pub(crate) fn remove_stray_definitions(host: &Host, connection: &Connect) -> Result<(), Failure> {
+pub(crate) fn remove_stray_definitions(
+    host: &Host,
+    connection: &Connect,
+    departed: Option<VmId>,
+) -> Result<(), Failure> {
     let vms = transient_vms(host);
     if vms.is_empty() {
         return Ok(());
@@ -261,7 +265,7 @@ pub(crate) fn remove_stray_definitions(host: &Host, connection: &Connect) -> Res
         let document = xml::parse(&text).ok();
         let id = document.and_then(|it| it.root_element().text_at("uuid")?.parse().ok());
         if let Some(vm) = id.filter(|vm| vms.contains(vm)) {
-            durable::remove_stray_definition(connection, vm, &file)?;
+            durable::remove_stray_definition(connection, vm, &file, departed == Some(vm))?;
         }
     }
     Ok(())

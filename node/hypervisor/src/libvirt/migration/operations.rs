@@ -244,7 +244,7 @@ impl Migrations {
         let host = Arc::clone(&self.host);
         let forget = move |connection: &Connect| {
             unless_recovered(&host, connection, vm, || calls::about(connection, vm, forget))?;
-            homes::remove_stray_definitions(&host, connection)
+            homes::remove_stray_definitions(&host, connection, Some(vm))
         };
         self.host.client.call("undefine a VM", SLOW, forget).await
     }
