@@ -215,26 +215,14 @@ impl Cluster {
 
     /// Waits until a host reports the evacuation as done, with every guest arrived.
     pub(crate) fn done(&self, host: &str, id: &str, within: Duration) -> anyhow::Result<Value> {
-        self.done_forgetting(host, id, within, &[])
-    }
-
-    /// The same, but the report may lack the `forgotten` guests.
-    pub(crate) fn done_forgetting(
-        &self,
-        host: &str,
-        id: &str,
-        within: Duration,
-        forgotten: &[String],
-    ) -> anyhow::Result<Value> {
         let report = until("the evacuation is done", within, || {
             let report = self.report(host, id)?;
             let arrived = report["arrived"].as_array().into_iter().flatten();
-            let others = arrived.filter(|one| forgotten.iter().all(|name| one["name"] != *name));
-            let names = Vec::from_iter(others.filter_map(|one| one["name"].as_str()));
+            let names = Vec::from_iter(arrived.filter_map(|one| one["name"].as_str()));
             let state = &report["evacuation"]["state"];
             anyhow::ensure!(
-                state == "done" && names.len() + forgotten.len() == self.guests,
-                "it is {state}; of {} guests, {names:?} are reported and {forgotten:?} forgotten",
+                state == "done" && names.len() == self.guests,
+                "it is {state}; of {} guests, {names:?} are reported",
                 self.guests
             );
             Ok(Some(report))

@@ -3,8 +3,9 @@
 use std::{fs, time::Duration};
 
 use anyhow::{Context, ensure};
+use serde_json::json;
 
-use crate::{cluster::Cluster, wait::until};
+use crate::{PATIENCE, cluster::Cluster, wait::until};
 
 const WITHIN: Duration = Duration::from_secs(240);
 const GUEST: &str = "split";
@@ -22,11 +23,12 @@ pub(super) fn lost_in_post_copy(cluster: &mut Cluster) -> anyhow::Result<()> {
         "--stop-and-copy",
         "no",
     ];
-    let more = ["--max-downtime-escalated-ms", "300", "--priority", "100"];
+    let more = ["--max-downtime-escalated-ms", "300"];
     let options = [&options[..], &more].concat();
+    // The others wait, because a journal that is lost during a switchover can leave that guest to an operator.
+    set_migrate(cluster, "never")?;
     super::boot_one_more(cluster, &source, GUEST, &options)?;
-    let neighbours = cluster.active_at(&source)?;
-    super::evacuate_forgetting(cluster, WITHIN, true, |cluster, _| {
+    super::evacuate(cluster, WITHIN, true, |cluster, _| {
         until("the guest is in post-copy", WITHIN, || {
             let events = cluster.lifeboat(&source, &["events", "--json"])?;
             let entered = |line: &str| line.contains(GUEST) && line.contains("entered post-copy");
@@ -42,11 +44,24 @@ pub(super) fn lost_in_post_copy(cluster: &mut Cluster) -> anyhow::Result<()> {
             fs::remove_file(cluster.lab.path(host, "/var/lib/lifeboat/journal.redb"))?;
         }
         ensure!(has_guest(&source), "the migration ended before the journals were lost");
-        // Only the two journals recorded what has migrated between these hosts before it.
-        let mut forgotten = cluster.active_at(&destination)?;
-        forgotten.retain(|name| name != GUEST && neighbours.contains(name));
         [&source, &destination].into_iter().try_for_each(|host| cluster.start_daemon(host))?;
-        Ok(forgotten)
+        cluster.all_heard()?;
+        set_migrate(cluster, "auto")
     })?;
     super::end_one(cluster, GUEST)
+}
+
+/// Pins or unpins all other guests.
+fn set_migrate(cluster: &Cluster, value: &str) -> anyhow::Result<()> {
+    for host in cluster.lab.hosts_of(&cluster.home) {
+        for guest in cluster.active_at(&host)?.iter().filter(|it| *it != GUEST) {
+            until(&format!("{host} lists {guest}"), PATIENCE, || {
+                let vms = cluster.ask(&host, &json!({"op": "vms"}))?;
+                let mut vms = vms.as_array().into_iter().flatten();
+                Ok(vms.any(|it| it["name"] == **guest).then_some(()))
+            })?;
+            cluster.lifeboat(&host, &["policy", guest, "--migrate", value])?;
+        }
+    }
+    Ok(())
 }

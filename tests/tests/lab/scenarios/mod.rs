@@ -125,9 +125,18 @@ fn evacuate(
     lossless: bool,
     disturb: impl FnOnce(&Cluster, &str) -> anyhow::Result<()>,
 ) -> anyhow::Result<Value> {
-    evacuate_forgetting(cluster, within, lossless, |cluster, id| {
-        disturb(cluster, id).map(|()| Vec::new())
-    })
+    all_current(cluster)?;
+    let meter = Meter::start(cluster)?;
+    let id = cluster.evacuate()?;
+    disturb(cluster, &id).context("while it was disturbed")?;
+    let witness = cluster.lab.hosts_of(&cluster.away())[1].clone();
+    let report = cluster.done(&witness, &id, within)?;
+    let counted = meter.stop(cluster)?;
+    verdict::measures(&report);
+    verdict::all_arrived(cluster)?;
+    counted.judge(lossless)?;
+    cluster.close(&id)?;
+    Ok(report)
 }
 
 /// The same, where `disturb` gets a guest that is on its way, its source and its destination.
@@ -147,25 +156,4 @@ fn evacuate_disturbing_one(
 
 fn set_rate(cluster: &Cluster, rate: &str) -> anyhow::Result<()> {
     cluster.lab.run(&["wan", "set", "--rate", rate]).map(drop)
-}
-
-/// Like [`evacuate`], where `disturb` returns the guests whose arrivals it has erased from the journals.
-fn evacuate_forgetting(
-    cluster: &mut Cluster,
-    within: Duration,
-    lossless: bool,
-    disturb: impl FnOnce(&Cluster, &str) -> anyhow::Result<Vec<String>>,
-) -> anyhow::Result<Value> {
-    all_current(cluster)?;
-    let meter = Meter::start(cluster)?;
-    let id = cluster.evacuate()?;
-    let forgotten = disturb(cluster, &id).context("while it was disturbed")?;
-    let witness = cluster.lab.hosts_of(&cluster.away())[1].clone();
-    let report = cluster.done_forgetting(&witness, &id, within, &forgotten)?;
-    let counted = meter.stop(cluster)?;
-    verdict::measures(&report);
-    verdict::all_arrived(cluster)?;
-    counted.judge(lossless)?;
-    cluster.close(&id)?;
-    Ok(report)
 }
