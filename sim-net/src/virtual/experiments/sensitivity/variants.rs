@@ -146,6 +146,7 @@ mod tests {
                 let same = |times| hash(Variant::Constant(*name, times)) == before;
                 same(Times::Half) && same(Times::Two)
             });
+            println!("without effect after {}: {without:?}", world.scenario.name);
             if without == LIMITS {
                 return;
             }
