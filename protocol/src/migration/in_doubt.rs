@@ -311,7 +311,9 @@ impl Migrations<'_, &mut State> {
         let ids: Vec<MoveId> = self.state.in_doubt.all.keys().copied().collect();
         for id in ids {
             let at = self.inventory.others_running(now, id.vm).next();
-            let here = self.host.vms().get(&id.vm).is_some_and(|vm| vm.state == RunState::Running);
+            // The list may predate the switchover. A host with the permit asks its hypervisor instead.
+            let here = self.host.vms().get(&id.vm).is_some_and(|vm| vm.state == RunState::Running)
+                && !self.permits.has_permit(id.vm);
             let at = at.or_else(|| here.then_some(self.local.me));
             let to = self.state.in_doubt.all.get(&id).map(|one| one.departure.to);
             let is_back = to.is_some_and(|to| self.cluster.observed().is_up(now, to));

@@ -18,7 +18,7 @@ use crate::{
     sorted::Map,
     texts::Transfer,
     time::Instant,
-    vm::{RunState, Vm},
+    vm::{Copy, RunState, Vm},
 };
 
 /// How many consecutive hypervisor lists must show a departed VM as running. A single list may predate its migration.
@@ -194,12 +194,27 @@ impl Migrations<'_, &mut State> {
         }
     }
 
+    /// A host that has lost its journal learns from the ownership record that a migration has left a definition.
+    pub(super) fn find_stale_definition(&mut self, vm: VmId, copy: Copy, fx: &mut Effects) {
+        let Some(id) = self.permits.forgotten_departure(vm) else { return };
+        let is_idle =
+            self.state.departures.get(vm).is_none() && self.state.arrivals.get(vm).is_none();
+        if self.state.inspected_departures.insert(id) && is_idle && copy == Copy::MovedAway {
+            self.note_stale_definition(id, fx);
+        }
+    }
+
     /// Repeats the removal. The hypervisor may not have answered, and somebody could start the definition.
     pub(crate) fn clear_stale_definitions(&mut self, now: Instant, fx: &mut Effects) {
         if now.since(self.state.stale_cleared_at) < CLEAR_EVERY {
             return;
         }
         self.state.stale_cleared_at = now;
+        for id in self.permits.forgotten_departures() {
+            if !self.state.inspected_departures.contains(&id) {
+                fx.out(Output::Look { vm: id.vm });
+            }
+        }
         for id in self.state.stale_definitions.values().copied().collect::<Vec<_>>() {
             match self.leftover(now, id) {
                 Leftover::Outdated => fx.out(Output::Forget { id }),

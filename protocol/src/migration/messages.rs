@@ -194,6 +194,10 @@ impl Migrations<'_, &mut State> {
         };
         let may_have_run =
             self.permits.may_have_run(id) && !(arrival.committed || arrival.vm.policy.post_copy);
+        let is_unused = self.permits.is_enabled()
+            && !self.permits.may_have_run(id)
+            && !self.permits.has_permit(id.vm)
+            && !arrival.guest_is_gone;
         match direct {
             Direct::Renew { .. } => arrival.renewed(now),
             Direct::SourceGone { paused_ms, .. } => {
@@ -214,6 +218,12 @@ impl Migrations<'_, &mut State> {
             Direct::SourceKept { .. } if may_have_run && arrival.is_declined => {}
             Direct::SourceKept { .. } if may_have_run => {
                 self.obey(now, id.vm, Order::AbandonArrival, fx)
+            }
+            // A late answer of the hypervisor has made this host report a loss, and the source has taken the VM back.
+            Direct::SourceKept { .. }
+                if arrival.lost && arrival.vm.is_only_disks() && !arrival.restored && is_unused =>
+            {
+                self.obey(now, id.vm, Order::RollBackArrival, fx)
             }
             Direct::SourceKept { .. } => arrival.source_kept(now, fx),
             // The source repeats it until this host knows whether the VM was unfenced there.
@@ -426,6 +436,7 @@ impl Migrations<'_, &mut State> {
         if copy == Copy::Absent {
             self.forget_stale_definition(vm, fx);
         }
+        self.find_stale_definition(vm, copy, fx);
         if !outgoing {
             self.return_inspected(now, vm, copy, fx);
             self.revoked_inspected(vm, copy, fx);

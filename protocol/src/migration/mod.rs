@@ -54,7 +54,7 @@ use crate::{
     preflight::Eligibility,
     requests::Requests,
     savings::Savings,
-    sorted::Map,
+    sorted::{Map, Set},
     time::Instant,
     tuning::{Constant, Name},
 };
@@ -82,6 +82,8 @@ pub(crate) struct State {
     /// VMs that have arrived elsewhere and may still be defined here.
     stale_definitions: Map<VmId, MoveId>,
     stale_cleared_at: Instant,
+    /// Departures that a lost journal had, and whose VM this incarnation has looked for.
+    inspected_departures: Set<MoveId>,
     /// VMs that stopped before they had left, and whether this incarnation has restored their definitions.
     stopped: Map<VmId, bool>,
     /// VMs that ran on this drained host, and whether this incarnation saw them run.

@@ -184,6 +184,20 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.record(vm).entry(self.me()).fate() == Some(Fate::Sent)
     }
 
+    /// The migration that last took the VM from this host, if the host has lost its journal since.
+    /// Its number is lost too, so it gets 0, which no attempt has.
+    pub(crate) fn forgotten_departure(&self, vm: VmId) -> Option<MoveId> {
+        let me = self.me();
+        let own = self.record(vm).0.iter().filter(|(member, _)| member.host == me.host);
+        let (member, latest) = own.max_by_key(|(_, it)| it.generation.map(|it| it.epoch))?;
+        let is_sent = *member != me && latest.fate() == Some(Fate::Sent) && self.is_left_over(vm);
+        is_sent.then_some(MoveId { vm, source: me.host, incarnation: member.journal, attempt: 0 })
+    }
+
+    pub(crate) fn forgotten_departures(&self) -> impl Iterator<Item = MoveId> {
+        self.state.ledger.iter().filter_map(|(vm, _)| self.forgotten_departure(vm))
+    }
+
     /// Whether the guest at `to` is no evidence that this migration has arrived. It may come from a replica.
     pub(crate) fn is_bypassed(&self, id: MoveId, to: NodeId) -> bool {
         self.record(id.vm).has_bypassed(id, to)

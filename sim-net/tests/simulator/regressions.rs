@@ -67,6 +67,15 @@ fn a_migration_ends_however_many_writes_its_source_loses() {
 }
 
 #[test]
+fn a_vm_whose_handover_is_withdrawn_is_reported_as_off() {
+    let text = include_str!("../../../tests/regressions/handover-withdrawn-at-the-switchover.toml");
+    let mut world = World::from_spec(&scenario::parse_spec(text).unwrap()).unwrap();
+    world.run();
+    let state = world.describe();
+    assert!(state.contains("withdrew the handover") && !state.contains("runs at"), "{state}");
+}
+
+#[test]
 fn every_world_runs_the_same_twice() {
     for (path, spec) in worlds("") {
         let hash = || sweep::run_spec(&spec).unwrap().hash;

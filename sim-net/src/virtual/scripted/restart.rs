@@ -230,7 +230,7 @@ fn before_the_handover_a_failure_or_a_cancel_leaves_the_guest_running_at_its_sou
 }
 
 /// One VM whose first boots at its destination fail.
-fn unbootable(failed_boots: u8) -> (Cluster, VmId) {
+pub(super) fn unbootable(failed_boots: u8) -> (Cluster, VmId) {
     let mut world = fleet(&[1024], Consent::Always, 1);
     let (vm, when, shutdown) = ("vm1".into(), Consent::Always, Span(seconds(1)));
     world.allow_restart(&Restart { vm, when, shutdown, failed_boots, after: Vec::new() });
