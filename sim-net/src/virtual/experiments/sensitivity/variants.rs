@@ -146,7 +146,7 @@ mod tests {
                 let same = |times| hash(Variant::Constant(*name, times)) == before;
                 same(Times::Half) && same(Times::Two)
             });
-            println!("without effect after {}: {without:?}", world.scenario.name);
+            println!("without effect after kind {}, seed {}: {without:?}", world.kind, world.seed);
             if without == LIMITS {
                 return;
             }
