@@ -34,7 +34,16 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         let is_live = one.vm.state != RunState::ShutOff;
         let (peer, is_post_copy) = (one.to, one.is_post_copy());
         let is_ahead = one.ahead || one.has_half;
-        Some(Leg { id: one.id, peer, stage, is_live, is_post_copy, is_ahead, is_restored: false })
+        Some(Leg {
+            id: one.id,
+            peer,
+            stage,
+            is_live,
+            is_post_copy,
+            is_ahead,
+            is_restored: false,
+            is_committed: false,
+        })
     }
 
     fn incoming_leg(&self, one: &Arrival) -> Leg {
@@ -58,6 +67,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             is_post_copy: one.vm.policy.post_copy,
             is_ahead: false,
             is_restored: one.restored,
+            is_committed: one.committed,
         }
     }
 

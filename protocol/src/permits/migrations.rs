@@ -34,6 +34,8 @@ pub(crate) struct Leg {
     pub(crate) is_ahead: bool,
     /// Whether it is an arrival that an earlier daemon has begun.
     pub(crate) is_restored: bool,
+    /// Whether it is an arrival that has its commit.
+    pub(crate) is_committed: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -399,12 +401,16 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let has_source_gone_on = stored
             .migration
             .is_some_and(|(_, source, moved)| record.entry(source).number() > moved);
+        let awaits_inspection =
+            leg.stage == Stage::Receiving && leg.is_restored && leg.is_committed;
         Some(match () {
             () if !is_listed => Order::DiscardArrival,
             () if stored.rules.has_permit() && has_source_gone_on && !self.is_active(vm) => {
                 Order::AbandonArrival
             }
             () if stored.rules.has_permit() && leg.stage == Stage::Ready => return None,
+            // A restarted daemon has yet to hear from its hypervisor that the copy is complete.
+            () if stored.rules.has_permit() && awaits_inspection => return None,
             () if stored.rules.has_permit() && matches!(leg.stage, Stage::Receiving) => {
                 Order::AbandonArrival
             }
