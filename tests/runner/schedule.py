@@ -25,7 +25,6 @@ NEVER_ROTATE = ("build:readme", "demo", "schedule")
 HEADER = """\
 # When each step of tests/run runs, and its processor and elapsed seconds. See docs/internals/testing.md.
 # `tests/run --record STEP` measures a step, and adds a new one to the cheapest slice. Change the groups by hand.
-# A step with an elapsed time of 0 in a long group has not been measured yet.
 """
 
 
@@ -42,8 +41,6 @@ class Entry:
     @property
     def load(self) -> float:
         """The processors that the step keeps busy, on average."""
-        if self.group.startswith("long-") and not self.elapsed_s:
-            return UNRECORDED.load
         return self.processor_s / max(self.elapsed_s, 1)
 
 
