@@ -429,7 +429,7 @@ impl Capacity {
         let of_divided = |permille: u64| u64::from(outlook.divided) * permille;
         let used_up = round.used_up * 1000 >= round.tokens * tuning.of(NEARLY_ALL_PERMILLE);
         let many = senders.iter().filter(|one| one.tokens > 0).count() >= tuning.of(MANY_SENDERS);
-        let change_hands = held >= of_divided(tuning.of(MOSTLY_PERMILLE)) && many;
+        let change_hands = held >= of_divided(tuning.of(CHANGING_HANDS_PERMILLE)) && many;
         let whole = held >= of_divided(tuning.of(WHOLE_PERMILLE)) || change_hands && used_up;
         let sunken = self.value < self.seen.permille(tuning.of(SUNKEN_PERMILLE));
         let arrives = round.arrived >= scaled(allowed, tuning.of(FOLLOWED_PERMILLE), 1000);

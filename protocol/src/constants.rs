@@ -50,6 +50,7 @@ constants! {
     Hardly = capacity::HARDLY_PERMILLE,
     Full = capacity::FULL_PERMILLE,
     Whole = capacity::WHOLE_PERMILLE,
+    ChangingHands = capacity::CHANGING_HANDS_PERMILLE,
     ManySenders = capacity::MANY_SENDERS,
     NearlyAll = capacity::NEARLY_ALL_PERMILLE,
     RoundsToCut = capacity::ROUNDS_TO_CUT,

@@ -62,8 +62,10 @@ pub(crate) const FULL_PERMILLE: Constant<u64> = Name::Full.of(900).near(1000);
 /// holds senders back. Less, and an estimate is raised by senders who have not got what there is; more, and
 /// a single slice whose issuer is slow keeps it down.
 pub(crate) const WHOLE_PERMILLE: Constant<u64> = Name::Whole.of(900).near(1000);
-/// With so many senders, some tokens are always being passed on, so [`MOSTLY_PERMILLE`] of them are enough.
-/// With fewer, one of them that starts late is a quarter of the link
+/// The same where many hold some: where VMs are small and hosts many, tokens change hands all the time, and
+/// an eighth of them lies with nobody. Less and more do what they do for [`WHOLE_PERMILLE`].
+pub(crate) const CHANGING_HANDS_PERMILLE: Constant<u64> = Name::ChangingHands.of(750).near(1000);
+/// How many senders are many for that. With fewer, one of them that starts late is a quarter of the link
 /// and more, not what always changes hands; asked for more, clusters of some hosts are left out.
 pub(crate) const MANY_SENDERS: Constant<usize> = Name::ManySenders.of(4);
 /// What of the tokens held must be used up for that, thousandths: of ten senders one may be between two VMs.
