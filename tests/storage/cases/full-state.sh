@@ -38,7 +38,7 @@ for host in a1 b1; do
 file = os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND)
 while True:
     try: os.write(file, bytes(4096))
-    except OSError: time.sleep(0.002)' "$(lab volume "$host" "$state_dir")/ballast/large"
+    except OSError: time.sleep(0.002)' "$(lab volume "$host" "$state_dir")/ballast/rest"
 done
 expect_unready '["a1", "b1"]' "$state_dir"
 eventually is_unhealthy b1

@@ -28,26 +28,26 @@ all_ready() { await_cluster; }
 
 # Leaves about so many MiB free on the directory's file system, by default none. It stays full after a power cut.
 fill() { # HOST DIRECTORY [MIB]
-    local ballast free size count=0
+    local ballast size count=0
     needs_real_power_cuts
     ballast=$(lab volume "$1" "$2")/ballast
     mkdir "$ballast"
-    free=$(df --output=avail -B1 "$ballast" | tail -n 1)
-    fallocate -l $((free - ${3:-8} * 1048576)) "$ballast/large"
-    if [[ -z ${3:-} ]]; then
-        for size in 16M 1M 64K 4K; do
-            while fallocate -l "$size" "$ballast/$((++count))" 2>/dev/null; do :; done
-        done
-        expect_refusal 'No space left' dd if=/dev/zero of="$ballast/large" bs=4k oflag=append conv=notrunc
-    fi
-    sync "$ballast/large"
+    touch "$ballast/rest"
+    [[ -z ${3:-} ]] || fallocate -l "$3M" "$ballast/spare"
+    # The free space that `df` reports is no promise that one allocation gets all of it.
+    for size in 4G 256M 16M 1M 64K 4K; do
+        while fallocate -l "$size" "$ballast/$((++count))" 2>/dev/null; do :; done
+    done
+    expect_refusal 'No space left' dd if=/dev/zero of="$ballast/rest" bs=4k count=16k
+    [[ -z ${3:-} ]] || truncate -s 0 "$ballast/spare"
+    sync -f "$ballast"
 }
 
 unfill() { # HOST DIRECTORY
     local volume
     volume=$(lab volume "$1" "$2")
     # XFS frees the blocks of a deleted file later, and those of a truncated one at once.
-    truncate -s 0 "$volume/ballast/large"
+    truncate -s 0 "$volume"/ballast/*
     rm -r "$volume/ballast"
     sync "$volume"
 }
