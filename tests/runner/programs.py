@@ -76,7 +76,7 @@ def _program(project: Project, program: str, directory: str, file: Path, build: 
         yield Step(
             f"test:{name}",
             Kind.COMPUTE if name.startswith(COMPUTE) else Kind.TIMED,
-            (str(file), *arguments),
+            (str(project.root / "tests/lib/without-host-state"), str(file), *arguments),
             (build, project.binary_step) if runs_daemons else (build,),
             environment,
             directory,

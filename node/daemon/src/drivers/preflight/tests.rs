@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    path::Path,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -22,7 +23,7 @@ use tokio::{
 
 use super::{Answers, Checker, check_host, check_vm, checker::Driver, ports, verdicts};
 use crate::{
-    config::Config,
+    config::{Config, HypervisorKind},
     drivers::requests::{Client, Handler, RequestError, body, tests::config_of},
 };
 
@@ -84,8 +85,12 @@ impl Preflight for Mock {
     }
 }
 
-fn config(name: &str) -> Config {
-    config_of(name, &HOSTS)
+/// The checks write probes, so they must not see this machine's own directories.
+fn config(directory: &Path, name: &str, hosts: &[&str]) -> Config {
+    let mut config = config_of(name, hosts);
+    (config.state_dir, config.run_dir) = (directory.into(), directory.into());
+    config.hypervisor.kind = HypervisorKind::Libvirt { uri: "test:///default".into() };
+    config
 }
 
 impl Handler for Checker {
@@ -107,14 +112,17 @@ fn cluster(
 ) -> (Arc<Client>, UnboundedReceiver<(VmId, Answers)>) {
     let (network, mut messages) = unbounded_channel();
     let (results, fed) = unbounded_channel();
+    let directory = tempfile::tempdir().unwrap();
     let checkers = BTreeMap::from(HOSTS.map(|name| {
         let network = network.clone();
         let send = move |to: &str, bytes| network.send((name, to.to_owned(), bytes)).unwrap();
         let mock = Mock { name, delay: b2_delay, hashed: AtomicBool::new(false) };
-        (name, Client::new(Arc::new(config(name)), Checker::new(name, mock, results.clone()), send))
+        let config = Arc::new(config(directory.path(), name, &HOSTS));
+        (name, Client::new(config, Checker::new(name, mock, results.clone()), send))
     }));
     let b1 = Arc::clone(&checkers["b1"]);
     tokio::spawn(async move {
+        let _kept = directory;
         let mut number = 0;
         while let Some((from, to, bytes)) = messages.recv().await {
             number += 1;
@@ -177,9 +185,10 @@ async fn a_changed_host_list_applies_to_the_next_check() {
     let (b1, _) = cluster(Duration::ZERO, |_, _| false);
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let mut grown = config_of("b1", &["b1", "c1"]);
+    let directory = b1.config().state_dir.clone();
+    let mut grown = config(&directory, "b1", &["b1", "c1"]);
     grown.nodes[1].addresses = vec![closed.local_addr().unwrap()];
-    for (config, checked) in [(grown, true), (config("b1"), false)] {
+    for (config, checked) in [(grown, true), (config(&directory, "b1", &HOSTS), false)] {
         b1.reconfigure(Arc::new(config));
         let deadline = Instant::now() + Duration::from_secs(60);
         let findings = check_host(&b1, "b1", vec!["c1".into()], deadline).await.unwrap();
@@ -192,7 +201,7 @@ async fn a_peer_needs_one_open_port() {
     let open = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let mut peer = config("b1").own_node().clone();
+    let mut peer = config_of("b1", &HOSTS).own_node().clone();
     peer.addresses = vec![closed.local_addr().unwrap()];
     assert_eq!(ports::check([&peer].into_iter()).await[0].code, "port-unreachable");
     peer.addresses.push(open.local_addr().unwrap());
