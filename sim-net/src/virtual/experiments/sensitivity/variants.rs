@@ -112,10 +112,12 @@ pub(super) fn run(worlds: &[Tried], options: &Options) -> Result<Runs, String> {
 mod tests {
     use std::{fs, path::Path};
 
+    use lifeboat_units::{ByteSize, Rate};
+
     use super::*;
     use crate::r#virtual::{
         experiments::sensitivity::worlds,
-        scenario::{self, Scenario},
+        scenario::{self, Evacuation, Host, Link, Scenario, Vm},
         sweep,
     };
 
@@ -135,9 +137,37 @@ mod tests {
         saved.chain((1..=100).map(sweep::draw)).filter(|scenario| scenario.hosts.len() <= 20)
     }
 
+    /// Many sources with slow interfaces and small VMs, so that some tokens are always being passed on.
+    fn many_senders(sources: u64, mib: u64, rtt_ms: u64) -> Scenario {
+        let mbit = |count: u64| Rate::from_bytes_per_sec(count * 125_000);
+        let source = |number| Host { nic: mbit(100), ..Host::named(&format!("a{number}"), "a") };
+        let destinations = ["b0", "b1"].map(|name| Host::named(name, "b"));
+        let vm = |number: u64| {
+            let memory = ByteSize((mib + number * 7 % 11 * mib / 10) << 20);
+            Vm::sized(&format!("v{number}"), &format!("a{}", number % sources), memory)
+        };
+        let link = Link {
+            rtt: Span(Duration::from_millis(rtt_ms)),
+            initial: Some(mbit(sources * 60)),
+            ..Link::between("a", "b", mbit(sources * 150))
+        };
+        Scenario {
+            hosts: (0..sources).map(source).chain(destinations).collect(),
+            links: vec![link],
+            vms: (0..sources * 3).map(vm).collect(),
+            evacuations: vec![Evacuation::of("a", "b", "a0")],
+            ..Scenario::default()
+        }
+    }
+
     #[test]
     fn every_constant_changes_something() {
-        let others = others().map(|scenario| Tried { kind: 0, seed: scenario.seed, scenario });
+        let many = [many_senders(10, 24, 150), many_senders(16, 64, 20)];
+        let others = many.into_iter().chain(others()).map(|scenario| Tried {
+            kind: 0,
+            seed: scenario.seed,
+            scenario,
+        });
         let mut without = Name::ALL.to_vec();
         for world in worlds::all(3).into_iter().chain(others) {
             let hash = |variant: Variant| variant.run(&world).unwrap().hash;
