@@ -35,10 +35,12 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser("tests/run", description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("names", nargs="*", default=[], metavar="NAME", help="runs only these steps and groups")
-    mode.add_argument("--quick", action="store_true", help="runs the group quick, without libvirt or root")
     mode.add_argument("--full", action="store_true", help="runs every step, which takes many hours")
     mode.add_argument("--list", action="store_true", help="prints the groups with their costs and steps")
     mode.add_argument("--check", action="store_true", help="checks the schedule against its budgets")
+    parser.add_argument(
+        "--quick", action="store_true", help="installs nothing and needs no root; runs the group quick, or each NAME"
+    )
     parser.add_argument("--record", action="store_true", help="writes the measured costs into the schedule")
     parser.add_argument(
         "--load",
@@ -47,7 +49,10 @@ def parse_arguments() -> argparse.Namespace:
         metavar="PROCESSORS",
         help="how many processors the steps with time limits may keep busy (default: %(default).1f)",
     )
-    return parser.parse_args()
+    options = parser.parse_args()
+    if options.quick and (options.full or options.list or options.check):
+        parser.error("--quick goes only with names, --record and --load")
+    return options
 
 
 def print_groups(schedule: Schedule) -> None:
@@ -55,7 +60,8 @@ def print_groups(schedule: Schedule) -> None:
     for group in schedule.groups():
         steps = [step for step in schedule.select([group]) if step.name in schedule.members(group)]
         last = passes.of_group(group)
-        when = f", last passed on {last.time} at {last.revision}" if last else ""
+        never = ", no recorded pass" if passes.tracked(schedule.members(group)) else ""
+        when = f", last passed on {last.time} at {last.revision}" if last else never
         print(f"{group}: {schedule.cost_s(steps)} processor seconds{when}")
         print(*(f"    {step.name}" for step in steps), sep="\n")
 
@@ -94,7 +100,7 @@ def record_cost(project: Project, result: Result) -> None:
 def run_steps(project: Project, schedule: Schedule, options: argparse.Namespace) -> bool:
     notes: list[str] = []
     if options.quick:
-        names = ["quick"]
+        names = options.names or ["quick"]
     elif options.full:
         names = schedule.groups()
     elif options.names:
@@ -104,6 +110,8 @@ def run_steps(project: Project, schedule: Schedule, options: argparse.Namespace)
         notes = [f"This run had {names[-1]}. Each submission must raise tests/schedule/counter by one."]
         notes.append(oldest_long_group(project, schedule))
     steps = schedule.select(names)
+    if options.quick and any(step.name in ("install", "build:libvirt", "build:previous-release") for step in steps):
+        raise Invalid("these steps need libvirt or other packages; run them as root, without --quick")
     if os.geteuid() != 0 and any(step.name == "install" for step in steps):
         raise Invalid("these steps install packages and start guests; run them as root, or use --quick")
 
@@ -114,7 +122,7 @@ def run_steps(project: Project, schedule: Schedule, options: argparse.Namespace)
         # A build that finds earlier work says nothing about its cost in CI.
         if options.record and (was_cold or result.step.kind is not Kind.BUILD):
             record_cost(project, result)
-        if options.full or options.names:
+        if options.full or (options.names and not options.quick):
             note = record_pass(schedule, result.step.name, revision if revision == project.revision() else None)
             if note and note not in notes:
                 notes.append(note)
@@ -144,6 +152,7 @@ def main() -> bool:
     if options.check:
         for fault in schedule.faults():
             print(f"FAILED: tests/schedule/steps: {fault}")
+        print(*schedule.budgets(), sep="\n")
         return not schedule.faults()
     return run_steps(project, schedule, options)
 

@@ -30,7 +30,7 @@ class Run:
         try:
             while not pool.is_done():
                 while step := pool.start():
-                    print(f"started at {time.monotonic() - self._began:4.0f} s  {step.name}", flush=True)
+                    print(f"started    at {time.monotonic() - self._began:4.0f} s  {step.name}", flush=True)
                     self._running.append(Process(step, self._root, self._environment, self._logs))
                 for result in self._collect():
                     self._add(result)
@@ -64,7 +64,7 @@ class Run:
 
     def _row(self, result: Result) -> str:
         return (
-            f"{result.verdict.value:7} at {result.began - self._began:4.0f} s, took {result.elapsed_s:4.0f} s, "
+            f"{result.verdict.value:7} began {result.began - self._began:4.0f} s, took {result.elapsed_s:4.0f} s, "
             f"cost {result.processor_s:4.0f} s  {result.step.name}"
         )
 
@@ -73,7 +73,7 @@ class Run:
         cost_s = sum(result.processor_s for result in self.results)
         print(
             f"\n== summary after {time.monotonic() - self._began:.0f} s: the steps cost {cost_s:.0f} processor "
-            f"seconds, and the machine had {_idle_s() - self._idle_before_s:.0f} idle ones"
+            f"seconds, and the processors were idle for another {_idle_s() - self._idle_before_s:.0f}"
         )
         for result in sorted(self.results, key=lambda it: (list(Verdict).index(it.verdict), it.began)):
             print(self._row(result))

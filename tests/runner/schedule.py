@@ -118,6 +118,15 @@ class Schedule:
                 faults.append(f"a run with {group} costs {cost_s} s, over {SUBMISSION_CAP_S}; move or shorten a step")
         return faults
 
+    def budgets(self) -> list[str]:
+        """The recorded costs beside their caps."""
+        cases_s = self.cost_s(step for step in self.select(FIXED) if step.uses_guests)
+        most_s = max(self.cost_s(self.select([*FIXED, group])) for group in SLICES)
+        return [
+            f"The cases that always run cost {cases_s} of at most {FIXED_CASES_CAP_S} processor seconds.",
+            f"A submission costs up to {most_s} of at most {SUBMISSION_CAP_S} processor seconds.",
+        ]
+
     def text(self) -> str:
         blocks = [HEADER]
         for group in self.groups():
