@@ -4,7 +4,7 @@
 use std::{fs, path::Path};
 
 /// Any module may import these.
-const SHARED: &str = "units legible gate identity lifeline logging problem test_results lifeboat_store lifeboat_protocol::codes lifeboat_protocol::problem lifeboat_protocol::restart::Consent";
+const SHARED: &str = "units legible gate identity lifeline logging problem test_results lifeboat_store lifeboat_protocol::codes lifeboat_protocol::problem lifeboat_protocol::shell lifeboat_protocol::restart::Consent";
 
 /// A directory or file below `node/`, without `src/`, and what it may import. Matching rows add up.
 const RULES: &[(&str, &str)] = &[

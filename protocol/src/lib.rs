@@ -70,6 +70,8 @@ pub mod restart;
 pub mod savings;
 mod scheduler;
 pub mod selection;
+#[doc(hidden)]
+pub mod shell;
 pub mod sorted;
 mod texts;
 pub mod time;

@@ -1,5 +1,6 @@
 //! Recoveries and ownership conflicts, as reports, the status and events give them.
 
+use lifeboat_protocol::shell;
 use serde::{Deserialize, Serialize};
 
 use crate::{EventInfo, problem, problem::Problem, units::format_duration};
@@ -75,9 +76,10 @@ impl Conflict {
     pub fn problem(&self) -> Problem {
         problem!(
             VmConflict,
-            "{0} is owned by {1}; choose one with `lifeboat resolve --keep HOST {0}`",
+            "{} is owned by {}; choose one with `lifeboat resolve --keep HOST {}`",
             self.name,
-            self.hosts.join(" and ")
+            self.hosts.join(" and "),
+            shell::last_argument(&self.name)
         )
     }
 }

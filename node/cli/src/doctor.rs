@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use lifeboat_hypervisor::preflight::Finding;
-use lifeboat_protocol::codes::Code;
+use lifeboat_protocol::{codes::Code, shell};
 use tokio::net::UnixStream;
 
 use super::args::DoctorArgs;
@@ -224,7 +224,7 @@ async fn check_hypervisor(kind: &HypervisorKind) -> Option<Finding> {
             (LIBVIRT_SOCKETS.map(PathBuf::from).into(), "start libvirtd or virtqemud")
         }
         HypervisorKind::Libvirt { uri } => {
-            let fix = format!("try `virsh -c '{uri}' version`");
+            let fix = format!("try `virsh -c {} version`", shell::word(uri));
             return Some(Finding::warning(
                 Code::HostUnchecked.name(),
                 "libvirt was not checked",

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use lifeboat_protocol::shell;
 
 use super::args::{HypervisorName, InitArgs};
 use super::failure::Failure;
@@ -141,7 +142,7 @@ pub(super) fn options(args: &InitArgs) -> Result<InitOptions, Failure> {
 pub(super) fn start_command(config: &Path) -> String {
     match config == Path::new(DEFAULT_PATH) {
         true => "systemctl enable --now lifeboat".to_owned(),
-        false => format!("lifeboat node --config {}", config.display()),
+        false => format!("lifeboat node --config {}", shell::word(&config.to_string_lossy())),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use comfy_table::Cell;
-use lifeboat_protocol::codes::Code;
+use lifeboat_protocol::{codes::Code, shell};
 
 use super::{
     table::{Mood, cell, row, table, text},
@@ -81,7 +81,10 @@ fn usual_fix(one: &ReplicaInfo) -> String {
             "if {host} is lost, run `lifeboat recover --from {host}`, and if the replica is no \
              longer needed, `lifeboat unprotect`"
         ),
-        _ if one.paused => format!("run `lifeboat protect {} --resume`", legible::name(&one.name)),
+        _ if one.paused => format!(
+            "run `lifeboat protect --resume {}`",
+            shell::last_argument(&legible::name(&one.name))
+        ),
         _ if one.problem.is_some() => "correct this, and the daemon retries by itself".to_owned(),
         _ => format!("check {holder} and the link to it, or choose a longer interval"),
     }

@@ -9,6 +9,7 @@ use crate::{
     effects::Effects,
     ids::VmId,
     output::{Notice, NoticeKind, Output},
+    shell,
     texts::list,
 };
 
@@ -44,17 +45,8 @@ pub(crate) fn not_booted(vm: &str, source: &str) -> String {
     Code::ArrivedShutOff.tag(format_args!(
         "{vm} is taken over and stays shut off, because it had gone back to {source}, whose disks may be newer; \
          to boot the copy here, run `virsh start {}`",
-        argument(vm)
+        shell::last_argument(vm)
     ))
-}
-
-/// A VM's name as the last argument of a command that is safe to paste into a shell.
-fn argument(vm: &str) -> String {
-    let dashes = if vm.starts_with('-') { "-- " } else { "" };
-    match vm.chars().all(|sign| sign.is_alphanumeric() || "-_.".contains(sign)) {
-        true => format!("{dashes}{vm}"),
-        false => format!("{dashes}'{}'", vm.replace('\'', r"'\''")),
-    }
 }
 
 impl Fence {
@@ -74,7 +66,7 @@ impl Fence {
 
     /// What is the matter with the VM of this name, and what to do.
     pub fn explain(&self, vm: &str) -> (String, String) {
-        let argument = argument(vm);
+        let argument = shell::last_argument(vm);
         let unfence = format!("if it runs nowhere else, run `lifeboat unfence {argument}`");
         match self {
             Self::Held(hosts) if hosts.is_empty() => (

@@ -2,7 +2,7 @@
 
 # Prints the virsh commands, one a line, that run a command of qemu-io as the guest would.
 guest_commands() { # VM DISK_NUMBER COMMAND
-    local step
+    local step vm=${1//\\/\\\\}
     local -a steps=("$3") words
     read -ra words <<<"$3"
     # Only aio_write of a pattern counts in QEMU's write counters, so it goes before any other write to the same range.
@@ -13,7 +13,7 @@ guest_commands() { # VM DISK_NUMBER COMMAND
         aio_write\ *) steps+=(aio_flush) ;;
     esac
     for step in "${steps[@]}"; do
-        echo "qemu-monitor-command $1 --hmp 'qemu-io -d /machine/peripheral/virtio-disk$2/virtio-backend \"$step\"'"
+        echo "qemu-monitor-command --domain \"${vm//\"/\\\"}\" --hmp 'qemu-io -d /machine/peripheral/virtio-disk$2/virtio-backend \"$step\"'"
     done
 }
 

@@ -40,13 +40,13 @@ define() { # HOST NAME [options of virt-install]
     virsh_at "$1" pool-refresh default
     # virt-install needs the system's Python.
     on "$1" env PATH="/usr/bin:$PATH" virt-install -q --connect qemu:///system --virt-type qemu --osinfo linux2022 \
-        --name "$2" --vcpus 1 --import --check all=off --print-xml "${defaults[@]}" "${@:3}" >"$WORK/domain.xml"
+        --name="$2" --vcpus 1 --import --check all=off --print-xml "${defaults[@]}" "${@:3}" >"$WORK/domain.xml"
     virsh_at "$1" define "$WORK/domain.xml"
 }
 
 boot() {
     define "$@"
-    virsh_at "$1" start "$2"
+    virsh_at "$1" start --domain "$2"
 }
 
 # Fills a running VM's memory from 16 MiB on with data that neither compresses nor repeats.
@@ -82,7 +82,7 @@ vms_at() { virsh_at "$1" list --all --name | sed '/^$/d'; }
 
 # Prints nothing if the host does not have the VM.
 state() { # HOST VM
-    virsh_at "$1" list --all | awk -v vm="$2" '$2 == vm { print $3 ($4 ? " " $4 : "") }'
+    virsh_at "$1" list --all | VM=$2 awk -F '   +' '{ sub(/^ +/, "") } $2 == ENVIRON["VM"] { print $3 }'
 }
 
 # The same, after any pause that ends by itself: libvirt's while it starts the guest, and the daemon's while the guest
@@ -91,11 +91,11 @@ lasting_state() { # HOST VM
     local found uuid record before deadline=$((SECONDS + PATIENCE))
     found=$(state "$@") || return
     if [[ $found == paused ]]; then
-        uuid=$(virsh_at "$1" domuuid "$2") || return
+        uuid=$(virsh_at "$1" domuuid --domain "$2") || return
         record=$(host_path "$1" "/var/lib/lifeboat/protected/$uuid.json")
         while ((SECONDS < deadline)); do
             before=$(version_of "$record")
-            found=$(virsh_at "$1" domstate --reason "$2") || return
+            found=$(virsh_at "$1" domstate --reason --domain "$2") || return
             [[ $found == paused* ]] || break
             [[ $found == *'starting up'* || $before == *'"pause":'* || $before != "$(version_of "$record")" ]] || break
             sleep 0.1

@@ -7,6 +7,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Subcommand;
+use lifeboat_protocol::shell;
 use tokio::time::timeout;
 
 use crate::{
@@ -124,7 +125,9 @@ async fn join(
     )?;
     let start = match directory == Path::new(DIRECTORY) {
         true => "systemctl enable --now lifeboat-arbiter".to_owned(),
-        false => format!("lifeboat arbiter run --dir {}", directory.display()),
+        false => {
+            format!("lifeboat arbiter run --dir {}", shell::word(&directory.to_string_lossy()))
+        }
     };
     print(&format!("This machine is the cluster's arbiter, at {address}.\n\nStart it: {start}"))
 }

@@ -1,7 +1,7 @@
 //! `lifeboat protect`: keeps standby replicas of VMs at another site.
 
 use clap::{Args, builder::BoolishValueParser};
-use lifeboat_protocol::codes::Code;
+use lifeboat_protocol::{codes::Code, shell};
 
 use super::{ChosenArgs, fail_with, request, wait};
 use crate::{
@@ -173,7 +173,8 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
     for one @ ReplicaInfo { name, host, replica_host, every_s, .. } in &changed.replicas {
         if one.paused {
             say(&format!(
-                "Replication of {name} to {replica_host} is paused. To continue: lifeboat protect {name} --resume"
+                "Replication of {name} to {replica_host} is paused. To continue: lifeboat protect --resume {}",
+                shell::last_argument(name)
             ))?;
             continue;
         }

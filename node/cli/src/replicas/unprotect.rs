@@ -1,7 +1,7 @@
 //! `lifeboat unprotect`: ends replication and deletes the replicas.
 
 use clap::Args;
-use lifeboat_protocol::codes::Code;
+use lifeboat_protocol::{codes::Code, shell};
 
 use super::{ChosenArgs, fail_with, request};
 use crate::{
@@ -79,7 +79,8 @@ pub(super) async fn run(daemon: &Daemon, args: &UnprotectArgs) -> Result<(), Fai
     for vm in opted_in.iter().filter(|vm| changed.replicas.iter().any(|it| it.id == vm.id)) {
         let name = legible::name(&vm.name);
         remark(&format!(
-            "warning: {name} cannot fail over without a replica; protect it again, or run `lifeboat failover disable {name}`"
+            "warning: {name} cannot fail over without a replica; protect it again, or run `lifeboat failover disable {}`",
+            shell::last_argument(&name)
         ));
     }
     fail_with(&changed.failures, Code::ProtectFailed)

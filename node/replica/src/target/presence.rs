@@ -46,9 +46,7 @@ impl Unavailable {
     fn new(host: &str, name: &str, why: &str) -> Self {
         Self {
             problem: format!("the replica of {name} on {host} is unavailable: {why}"),
-            fix: format!(
-                "mount or repair that storage, or if it is gone for good, run `lifeboat unprotect {name}` and protect the VM again"
-            ),
+            fix: "mount or repair that storage, or if it is gone for good, run `lifeboat unprotect` for the VM and protect it again".into(),
         }
     }
 }

@@ -107,7 +107,7 @@ fn remedy(path: &Path, reason: &str) -> String {
     if reason.starts_with(format::NEWER) {
         return "The file is intact: install that release again, or a later one".to_owned();
     }
-    let path = path.display();
+    let path = lifeboat_protocol::shell::word(&path.to_string_lossy());
     format!(
         "To continue, move it aside, for example `mv {path} {path}.damaged`, and start \
          again: the daemon recovers its state from the hypervisor"

@@ -131,7 +131,7 @@ fn refusal(
     let is_from_afar = manifest.ties.as_ref().map(|it| it.at.site != *site);
     let give_up = format!(
         "to make it a plain VM for good, run `virsh metadata {} {} --remove --live --config`",
-        manifest.name,
+        manifest.vm,
         Mark::NAMESPACE
     );
     let needs_home = has_stand_ins || manager.is_some();

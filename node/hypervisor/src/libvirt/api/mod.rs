@@ -10,6 +10,7 @@ pub(super) mod failure;
 pub(super) mod jobs;
 pub(super) mod link;
 pub(super) mod monitor;
+pub(super) mod names;
 pub(super) mod owner;
 pub(super) mod pool;
 pub(super) mod process;

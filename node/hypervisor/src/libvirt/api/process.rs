@@ -9,6 +9,7 @@ use std::{
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::io::{Interest, unix::AsyncFd};
 
+use super::names::pid_file;
 use crate::VmId;
 
 /// A handle on one running QEMU process; its number may be used again, the handle cannot.
@@ -57,10 +58,6 @@ pub(crate) fn open(directory: &Path, name: &str, vm: VmId) -> io::Result<(Pid, O
         return Err(io::Error::other(format!("process {number} is not the QEMU of {name}")));
     }
     Ok((pid, handle))
-}
-
-fn pid_file(directory: &Path, name: &str) -> PathBuf {
-    directory.join(format!("{name}.pid"))
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use crate::{
             domain::{may_throttle, next_start},
             domain_xml,
             failure::Failure,
-            link, snapshots,
+            link, names, snapshots,
             xml::{self, Query},
         },
         config::Storage,
@@ -163,7 +163,7 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
 
 /// A blocker for each image of a running guest that is no longer the file at its path.
 fn replaced_files(host: &Host, manifest: &Manifest, survey: &mut Survey) -> Vec<Finding> {
-    let pid = fs::read_to_string(host.config.run_directory.join(format!("{}.pid", manifest.name)));
+    let pid = fs::read_to_string(names::pid_file(&host.config.run_directory, &manifest.name));
     let process = Path::new("/proc").join(pid.unwrap_or_default().trim());
     let command = fs::read(process.join("cmdline")).unwrap_or_default();
     if !String::from_utf8_lossy(&command).contains(&manifest.vm.to_string()) {

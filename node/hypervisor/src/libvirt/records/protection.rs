@@ -23,6 +23,7 @@ use crate::{
         store::{Fault, Store},
     },
     libvirt::{
+        api::names,
         disks::overlay::{self, Overlay},
         needs::{Item, Manifest},
         support::now_ms,
@@ -292,7 +293,7 @@ fn shape(manifest: &Manifest, item: &Item) -> Option<Shape> {
 
 /// Identifies a domain's QEMU process among all that ever ran on this host.
 pub(crate) fn run_of(run_directory: &Path, name: &str) -> Option<String> {
-    let pid = fs::read_to_string(run_directory.join(format!("{name}.pid"))).ok()?;
+    let pid = fs::read_to_string(names::pid_file(run_directory, name)).ok()?;
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.trim())).ok()?;
     // The 22nd field; the second is a name in parentheses.
     let started = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;

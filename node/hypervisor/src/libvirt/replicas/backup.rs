@@ -26,6 +26,7 @@ use crate::{
     libvirt::{
         activity::interrupt::Interrupt,
         api::{failure::Failure, jobs, raw},
+        compat::sockets as compat,
         disks::{bitmaps, memory_bitmaps, overlay},
         needs::Item,
     },
@@ -33,11 +34,13 @@ use crate::{
 
 /// QEMU's security profile allows sockets in its domain's directory here.
 const DOMAIN_DIRECTORIES: &str = "/var/lib/libvirt/qemu";
-const SOCKET: &str = "lifeboat.sock";
+/// That directory has part of the VM's name, and a socket's path is limited. So none of these names is longer than
+/// libvirt's own `monitor.sock`.
+const SOCKET: &str = "lb-job.sock";
 /// Of the NBD server that serves bitmaps while there is no job.
-const BITMAP_SOCKET: &str = "lifeboat-bitmaps.sock";
+const BITMAP_SOCKET: &str = "lb-map.sock";
 /// Of the one that serves a migrating guest's disks.
-const INTERIM_SOCKET: &str = "lifeboat-interim.sock";
+const INTERIM_SOCKET: &str = "lb-live.sock";
 const EXPORTED_BITMAP: &str = "lifeboat-export";
 /// AppArmor's helper reads images outside libvirt's directories only if their names end like images'.
 pub(super) const SCRATCH: &str = ".lifeboat-scratch.qcow2";
@@ -117,7 +120,7 @@ impl Backup {
 /// Ends Lifeboat's backup job, if one runs, and removes its scratch files. Leaves another tool's job alone.
 pub(super) fn end(domain: Option<&Domain>, scratch: &[PathBuf]) -> Result<(), Failure> {
     if let Some(domain) = domain {
-        let runs = || jobs::backup(domain).map(|xml| xml.is_some_and(|xml| xml.contains(SOCKET)));
+        let runs = || jobs::backup(domain).map(|xml| xml.is_some_and(|xml| xml.contains(SCRATCH)));
         if runs()? {
             raw::abort_job(domain)?;
         }
@@ -138,11 +141,11 @@ pub(super) fn end(domain: Option<&Domain>, scratch: &[PathBuf]) -> Result<(), Fa
 
 /// [`end`] stops a server that listens there.
 pub(super) fn bitmap_socket(domain: &Domain) -> Result<PathBuf, Failure> {
-    Ok(directory(domain)?.join(BITMAP_SOCKET))
+    Ok(compat::socket(&directory(domain)?, BITMAP_SOCKET, compat::BITMAP_SOCKET))
 }
 
 pub(super) fn interim_socket(domain: &Domain) -> Result<PathBuf, Failure> {
-    Ok(directory(domain)?.join(INTERIM_SOCKET))
+    Ok(compat::socket(&directory(domain)?, INTERIM_SOCKET, compat::INTERIM_SOCKET))
 }
 
 fn directory(domain: &Domain) -> Result<PathBuf, Failure> {

@@ -30,7 +30,7 @@ use crate::{
         status::{Filesystem, stamp_at},
     },
     libvirt::{
-        api::xml::Query,
+        api::{names, xml::Query},
         disks::{bitmaps, overlay},
         host::Host,
         records::{
@@ -199,6 +199,6 @@ fn marks<'a>(
 }
 
 fn started_at_ms(host: &Host, name: &str) -> Option<u64> {
-    let file = fs::metadata(host.config.run_directory.join(format!("{name}.pid"))).ok()?;
+    let file = fs::metadata(names::pid_file(&host.config.run_directory, name)).ok()?;
     file.modified().ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()
 }

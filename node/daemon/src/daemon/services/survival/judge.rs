@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use lifeboat_protocol::codes::Code;
+use lifeboat_protocol::{codes::Code, shell};
 
 use crate::{
     api::{
@@ -168,7 +168,8 @@ fn of_removed_host(replica: &ReplicaInfo) -> VmSurvival {
     let ReplicaInfo { id, name, host, last_test, .. } = replica.clone();
     let problem = problem!(
         HostRemoved,
-        "its host was removed, and it has not been recovered; run `lifeboat recover --from {host}`, or give it up with `lifeboat unprotect {name}`"
+        "its host was removed, and it has not been recovered; run `lifeboat recover --from {host}`, or give it up with `lifeboat unprotect {}`",
+        shell::last_argument(&name)
     );
     let fate = Fate::new(Outcome::Unknown, None).with(Level::Bad, Some(problem));
     VmSurvival {
@@ -342,10 +343,10 @@ impl Facts<'_> {
     }
 
     fn site_loss(&self) -> Fate {
-        let (lost, name) = (Fate::new(Outcome::Lost, None), self.name);
+        let (lost, argument) = (Fate::new(Outcome::Lost, None), shell::last_argument(self.name));
         let unprotected = problem!(
             VmUnprotected,
-            "it has no replica; run `lifeboat protect {name} --to SITE`, or accept that with `lifeboat unprotect {name}`"
+            "it has no replica; run `lifeboat protect --to SITE {argument}`, or accept that with `lifeboat unprotect {argument}`"
         );
         let plan = match (&self.recovery, self.replica) {
             (Ok(plan), _) if plan.outcome == RecoveryOutcome::Planned => plan,
@@ -382,7 +383,8 @@ impl Facts<'_> {
         let copied = plan.copied_from.as_ref().zip(plan.to.as_ref()).map(|(holder, to)| {
             problem!(
                 ReplicaCopied,
-                "{holder} lacks the memory or the space for it, so a recovery would first copy its replica to {to}; move that now with `lifeboat protect {name} --to {to}`"
+                "{holder} lacks the memory or the space for it, so a recovery would first copy its replica to {to}; move that now with `lifeboat protect --to {to} {}`",
+ shell::last_argument(self.name)
             )
         });
         let planned_age_s = plan.data_age_s.map(|it| it + self.checked_s);
