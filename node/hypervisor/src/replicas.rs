@@ -122,6 +122,9 @@ pub struct Protected {
     /// The comparison of its replica with its disks.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub verification: Verification,
+    /// Whether the VM is shut off. Other hosts are not told.
+    #[serde(skip)]
+    pub is_off: bool,
 }
 
 /// A recovery point since which its VM has not changed.

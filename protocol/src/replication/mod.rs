@@ -51,12 +51,14 @@ pub struct Job {
     pub overdue: Duration,
     /// Whether its round must run beside those of its group, and so waits for no other.
     pub is_grouped: bool,
+    /// Whether it has much to read of a VM that is off. One such round runs at a time, and delays no other.
+    pub is_background: bool,
 }
 
 impl Job {
     /// A job that is not overdue.
     pub fn new(vm: VmId, to: NodeId, due_in: Duration) -> Self {
-        Self { vm, to, due_in, overdue: Duration::ZERO, is_grouped: false }
+        Self { vm, to, due_in, overdue: Duration::ZERO, is_grouped: false, is_background: false }
     }
 
     /// Sets how long the round has been due. The longest overdue goes first.

@@ -2,7 +2,8 @@
 //!
 //! Two rounds run at once. The *regular* lane takes the longest overdue and never interrupts it, so every round ends.
 //! The *express* lane takes short rounds first, and interrupts a long one for them, so a seeding delays nothing for long.
-//! The rounds of a group take no lane, because they wait for each other.
+//! The rounds of a group take no lane, because they wait for each other. The long rounds of VMs that are off have a
+//! third lane, the *background* one.
 
 use alloc::vec::Vec;
 use core::{cmp::Reverse, time::Duration};
@@ -77,6 +78,7 @@ pub(super) struct Queue {
     entries: Map<VmId, Entry>,
     regular: Option<Running>,
     express: Option<Running>,
+    background: Option<Round>,
     grouped: Vec<Round>,
 }
 
@@ -90,6 +92,7 @@ impl Queue {
             .iter()
             .chain(&self.express)
             .map(|running| running.round)
+            .chain(self.background)
             .chain(self.grouped.iter().copied())
     }
 
@@ -155,6 +158,7 @@ impl Queue {
 
     fn stop(&mut self, stops: impl Fn(&Round) -> bool) {
         self.grouped.retain(|round| !stops(round));
+        self.background.take_if(|round| stops(round));
         for lane in [&mut self.regular, &mut self.express] {
             lane.take_if(|running| stops(&running.round));
         }
@@ -170,9 +174,15 @@ impl Queue {
     ) -> Set<LinkId> {
         waiting.sort_by_key(|round| self.entries[&round.vm].rank(now));
         let is_grouped = |round: &mut Round| self.entries[&round.vm].job.is_grouped;
-        let (grouped, unpaced): (Vec<Round>, Vec<Round>) =
+        let (grouped, mut unpaced): (Vec<Round>, Vec<Round>) =
             waiting.extract_if(.., is_grouped).partition(|round| has_tokens(round.link));
         self.grouped.extend(grouped);
+        let is_background = |round: &mut Round| self.entries[&round.vm].job.is_background;
+        let long = Vec::from_iter(waiting.extract_if(.., is_background));
+        if self.background.is_none() {
+            self.background = long.iter().copied().find(|round| has_tokens(round.link));
+            unpaced.extend(long.iter().filter(|_| self.background.is_none()));
+        }
         let begin = |round| Running { round, since: now };
         if self.regular.is_none()
             && let Some(first) = waiting.iter().position(|round| has_tokens(round.link))
@@ -253,6 +263,18 @@ mod tests {
         assert_eq!(run(&mut queue, 0), [1, 2, 4, 5]);
         queue.ended(at(1), vm(4), true);
         assert_eq!(run(&mut queue, 1), [1, 2, 5]);
+    }
+
+    #[test]
+    fn vms_that_are_off_take_turns_in_a_lane_of_their_own() {
+        let (mut queue, mut jobs) = (Queue::default(), due(&[(1, 900), (2, 800), (3, 2), (4, 1)]));
+        jobs[..2].iter_mut().for_each(|job| job.is_background = true);
+        queue.set_jobs(at(0), jobs[..2].iter().copied());
+        assert_eq!(run(&mut queue, 0), [1]);
+        queue.set_jobs(at(1), jobs);
+        assert_eq!(run(&mut queue, 1), [3, 4, 1]);
+        queue.ended(at(2), vm(1), true);
+        assert_eq!(run(&mut queue, 2), [3, 4, 2]);
     }
 
     #[test]

@@ -23,6 +23,7 @@ pub(crate) mod removal;
 pub(crate) mod save;
 pub(crate) mod scratch;
 pub(crate) mod sharing;
+pub(crate) mod signs;
 pub(crate) mod sparse;
 pub(crate) mod status;
 pub(crate) mod store;

@@ -181,6 +181,7 @@ impl Standby {
         let job = |it: &replicas::Due| {
             let mut job = Job::new(convert::vm_id(it.vm), NodeId::of(&it.host), it.due_in);
             job.is_grouped = it.is_grouped && is_calm;
+            job.is_background = it.is_background;
             job.overdue_by(it.overdue_by)
         };
         node.replicate(now, due.iter().map(job));

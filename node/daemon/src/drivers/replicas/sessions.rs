@@ -37,6 +37,7 @@ pub(crate) struct Due {
     /// Whether an operator has just asked for a round.
     pub(crate) is_new: bool,
     pub(crate) is_grouped: bool,
+    pub(crate) is_background: bool,
 }
 
 /// The VMs that are being checked for one replica host, each with the time of its recovery point.
@@ -126,6 +127,7 @@ impl Sessions {
                 is_grouped: !terms.together.is_empty()
                     && one.last.is_some()
                     && !session.is_behind(),
+                is_background: one.is_off && (one.last.is_none() || session.is_behind()),
             });
         }
         for (one, terms, facts) in &current {

@@ -1,4 +1,4 @@
-//! The files that libvirt names after a domain, where the name is not used as it is.
+//! The files that libvirt names after a domain.
 
 use std::path::{Path, PathBuf};
 
@@ -9,6 +9,11 @@ pub(crate) fn pid_file(run_directory: &Path, name: &str) -> PathBuf {
     let escaped =
         escapes.iter().fold(name.to_owned(), |name, (sign, with)| name.replace(*sign, with));
     run_directory.join(escaped + ".pid")
+}
+
+/// The log of a domain's QEMU processes, to which each start adds.
+pub(crate) fn log_file(name: &str) -> PathBuf {
+    format!("/var/log/libvirt/qemu/{name}.log").into()
 }
 
 #[cfg(test)]

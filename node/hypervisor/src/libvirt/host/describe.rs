@@ -14,6 +14,7 @@ use crate::{
     VmId,
     files::{
         sharing::{self, Probe, Probes},
+        signs::Sign,
         status::Filesystem,
     },
     libvirt::{
@@ -45,6 +46,8 @@ use crate::{
 /// The manifest without the evidence that [`add_evidence`] adds.
 pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifest, Failure> {
     let (connection, name, run) = (domain.connect()?, domain.name()?, domain.id());
+    let log = names::log_file(&name);
+    let last_start = run.is_none().then(|| Sign::read(&log).map(|sign| (log, sign))).flatten();
     let is_persistent = domain.is_persistent()?;
     let mut manifest = Manifest {
         vm,
@@ -136,6 +139,10 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
 
     for item in &mut survey.items {
         item.declared = item.target.as_ref().and_then(|target| policy.disks.get(target)).copied();
+        if item.writable && item.role == Role::Disk && !item.shareable {
+            let own = item.local().and_then(|_| Some((item.path().into(), Sign::read(item.path())?)));
+            item.rest = last_start.clone().map(|start| [start].into_iter().chain(own).collect());
+        }
         let error = survey.errors.iter().find(|(name, _)| *name == item.name);
         if let Some((name, error)) = error.filter(|_| item.declared != Some(Declared::Shared)) {
             let fix = match item.changing && name.ends_with(overlay::SUFFIX) {

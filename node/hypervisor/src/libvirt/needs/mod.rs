@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     VmId,
-    files::{access::Access, chain::Layer, digests::Digest, image::Qcow2, status::Stamp},
+    files::{access::Access, chain::Layer, digests::Digest, image::Qcow2, signs::Signs, status::Stamp},
     preflight::{Finding, Mapping},
     replicas::Terms,
 };
@@ -130,6 +130,12 @@ impl Manifest {
                 .is_some_and(|(it, target)| it.excluded.contains(target))
     }
 
+    /// The signs on which a round takes a volume or a block device for unchanged. Only a verification finds what another
+    /// host writes to it, so a migration, which gives the VM the copy, does not rely on them.
+    pub(crate) fn trusted_rest<'a>(&self, item: &'a Item) -> Option<&'a Signs> {
+        item.rest.as_ref().filter(|_| self.is_round() && !item.is_plain_file())
+    }
+
     /// Also removes the pools that only the other items are in.
     pub(crate) fn retain_items(&mut self, stays: impl Fn(&Item) -> bool) {
         let removed = Vec::from_iter(self.items.extract_if(.., |item| !stays(item)));
@@ -203,6 +209,9 @@ pub(crate) struct Item {
     /// At the source: the volume that has its contents. There is then no file at its path.
     #[serde(skip)]
     pub(crate) volume: Option<Box<volumes::Volume>>,
+    /// At the source, for a disk of a shut-off VM: what would show a start of the VM, or another write by this host.
+    #[serde(skip)]
+    pub(crate) rest: Option<Signs>,
 }
 
 /// A temporary overlay that a round looks through.

@@ -94,6 +94,7 @@ impl Survey {
             self.insert(Item {
                 overlay: None,
                 volume: None,
+                rest: None,
                 name,
                 role: reference.role,
                 target: reference.target.clone(),

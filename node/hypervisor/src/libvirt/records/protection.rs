@@ -19,6 +19,7 @@ use crate::{
     VmId,
     files::{
         paths,
+        signs::{Signs, boot_id},
         status::{Stamp, stamp_at},
         store::{Fault, Store},
     },
@@ -105,6 +106,9 @@ pub(crate) struct Mark {
     /// While the image has this stamp, its changes are in a [saved bitmap](super::saved_bitmaps).
     #[serde(default, skip_serializing_if = "crate::is_default")]
     saved: Option<Stamp>,
+    /// For a block device or a volume: its [`Item::rest`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    rest: Option<Signs>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -152,21 +156,22 @@ pub(crate) enum Changes {
 }
 
 impl Mark {
-    /// `None` for a block device or a volume, whose stamp does not show writes.
+    /// `None` if nothing would show a write to the disk.
     pub(crate) fn resting(manifest: &Manifest, item: &Item) -> Option<Self> {
-        let is_blank = manifest.is_blank(item);
-        let mut stamp = item.top_stamp().filter(|_| is_blank || item.is_plain_file())?;
-        if is_blank {
-            // No file has this stamp, so nothing takes the replica for equal, not even release 0.2.0.
+        let (is_blank, rest) = (manifest.is_blank(item), manifest.trusted_rest(item).cloned());
+        let mut stamp =
+            item.top_stamp().filter(|_| is_blank || item.is_plain_file() || rest.is_some())?;
+        if is_blank || rest.is_some() {
+            // No file has this stamp, so nothing takes the replica for equal, not even an earlier release.
             stamp.size = u64::MAX;
         }
-        Self::new(manifest, item, Since::Resting(stamp))
+        Some(Self { rest, ..Self::new(manifest, item, Since::Resting(stamp))? })
     }
 
     fn new(manifest: &Manifest, item: &Item, since: Since) -> Option<Self> {
         let data_bytes =
             item.local().map(|it| if it.header.is_some() { it.size } else { it.allocated });
-        Some(Self { shape: shape(manifest, item)?, since, data_bytes, data_end: None, saved: None })
+        Some(Self { shape: shape(manifest, item)?, since, data_bytes, data_end: None, saved: None, rest: None })
     }
 
     /// Whether the disk is deleted, or it or a backing image is another file now or has lost half of its data.
@@ -242,6 +247,7 @@ impl Mark {
         match &self.since {
             _ if shape(manifest, item).as_ref() != Some(&self.shape) => Changes::Unknown,
             _ if self.is_blank() => Changes::None,
+            _ if self.rest.is_some() && self.rest.as_ref() == manifest.trusted_rest(item) => Changes::None,
             _ if !item.changing && item.top_stamp() == self.saved => Changes::Saved,
             Since::Resting(stamp) if !item.changing && item.top_stamp() == Some(*stamp) => {
                 Changes::None
@@ -291,18 +297,13 @@ fn shape(manifest: &Manifest, item: &Item) -> Option<Shape> {
     })
 }
 
-/// Identifies a domain's QEMU process among all that ever ran on this host.
+/// Identifies a domain's QEMU process among all that ever ran on this host. It begins with the [`boot_id`].
 pub(crate) fn run_of(run_directory: &Path, name: &str) -> Option<String> {
     let pid = fs::read_to_string(names::pid_file(run_directory, name)).ok()?;
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.trim())).ok()?;
     // The 22nd field; the second is a name in parentheses.
     let started = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
     Some(format!("{} {} {started}", boot_id().ok()?, pid.trim()))
-}
-
-/// What each [`run_of`] of this boot begins with.
-pub(crate) fn boot_id() -> io::Result<String> {
-    Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().into())
 }
 
 /// The records of this host's VMs.
@@ -474,6 +475,13 @@ impl Protection {
         };
         let untracked = manifest.items.iter().filter(is_untracked);
         untracked.map(|item| (item.name.clone(), manifest.data_bytes(item))).collect()
+    }
+
+    /// The next round compares the volumes and block devices of a shut-off VM in full.
+    pub(crate) fn doubt_rest(&mut self) {
+        for mark in self.baselines.iter_mut().flat_map(|baseline| baseline.disks.values_mut()) {
+            mark.rest = None;
+        }
     }
 
     /// No bitmap is trusted from now on.

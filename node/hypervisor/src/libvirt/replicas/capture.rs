@@ -17,7 +17,7 @@ use super::{
     pause, tracking,
 };
 use crate::{
-    files::{access, at, status::stamp_at},
+    files::{access, at, signs, status::stamp_at},
     libvirt::{
         activity::interrupt::Interrupt,
         api::{domain, failure::Failure, jobs::Checkpoint, raw},
@@ -163,7 +163,7 @@ impl<'a> Capture<'a> {
             // Without the identity of its QEMU, no later round could trust a bitmap.
             true if run.is_none() => Changes::Unknown,
             true => tracking::choose(manifest, item, tracks && bitmaps::can_track(item)),
-            false if !item.is_plain_file() => Changes::Unknown,
+            false if !item.is_plain_file() && manifest.trusted_rest(item).is_none() => Changes::Unknown,
             false => Changes::None,
         };
         self.tracking = self.subject.disks.iter().map(choose).collect();
@@ -297,7 +297,9 @@ impl<'a> Capture<'a> {
     /// Fails if a disk that was read as a file has changed since it was examined.
     pub(super) fn check_unchanged(&self) -> Result<(), Failure> {
         // The stamp of a block device does not show writes.
-        if self.subject.manifest.run.is_none() && self.subject.domain.is_active()? {
+        let Subject { manifest, domain, disks, .. } = self.subject;
+        let mut rests = disks.iter().filter_map(|(item, _)| manifest.trusted_rest(item));
+        if manifest.run.is_none() && (domain.is_active()? || !rests.all(signs::hold)) {
             return Err(Failure::Changed("its state".into()));
         }
         let files = self.subject.disks.iter().filter(|(item, _)| item.volume.is_none());

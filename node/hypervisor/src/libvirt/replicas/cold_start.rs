@@ -26,7 +26,7 @@ use crate::{
         access, chain,
         image::{self, Qcow2},
         local::LocalFiles,
-        paths,
+        paths, signs,
         status::{Filesystem, stamp_at},
     },
     libvirt::{
@@ -77,7 +77,7 @@ pub(super) fn disks<'a>(domain: Node<'a, 'a>, record: &Protection) -> Vec<Disk> 
 
 /// Hook: QEMU has ended, or its start was refused.
 pub(super) fn save(directory: &Directory, record: &Protection, disks: &[Disk]) -> io::Result<()> {
-    let (before, boot) = (directory.read().unwrap_or_default(), protection::boot_id()?);
+    let (before, boot) = (directory.read().unwrap_or_default(), signs::boot_id()?);
     let mut images = BTreeMap::new();
     if before.restored_in.is_some() {
         directory.remove()?;
@@ -135,7 +135,7 @@ pub(super) fn restore(
     let images = disks.iter().filter_map(restore_disk).collect();
     directory
         .remove()
-        .and_then(|()| write(directory, Some(protection::boot_id()?), images))
+        .and_then(|()| write(directory, Some(signs::boot_id()?), images))
         // Nothing would remove bitmaps that no record has.
         .inspect_err(|_| disks.iter().for_each(|it| drop(bitmaps::strip(it.name.as_ref()))))
 }

@@ -3,15 +3,16 @@
 //! The source notes what the kernel says about each file before a capture. While that stays the same, nothing has been
 //! written since. A write that is still in a cache of the guest or of QEMU is not on the VM's own disk either.
 //! A network file system may report a write late, so for a disk there QEMU's write counter must be the same too.
+//! A volume has no such signs, so it counts as unchanged only while its VM stays off.
 //!
 //! Invariant: whatever cannot be examined counts as changed.
 
 use std::{
     cell::LazyCell,
     collections::BTreeMap,
-    fs, io,
-    os::unix::fs::{FileTypeExt, MetadataExt},
-    path::{Path, PathBuf},
+    fs,
+    os::unix::fs::MetadataExt,
+    path::Path,
     sync::{Arc, Mutex},
 };
 
@@ -20,7 +21,7 @@ use virt::domain::Domain;
 use super::tracking;
 use crate::{
     VmId,
-    files::status::{Filesystem, Stamp, stamp_at, stamp_of},
+    files::{signs::{self, Sign}, status::{Filesystem, Stamp, stamp_of}},
     libvirt::{
         activity::phase::Work,
         api::{
@@ -41,21 +42,10 @@ use crate::{
 const SETTLES_WITHIN_S: u64 = 2;
 /// The replica's host stores a confirmation once in this time. After its restart, the data seems that much older.
 const STORED_EVERY_MS: u64 = 60_000;
-/// In a block device's `stat`, from 0: completed writes, written sectors and discarded sectors. See the kernel's
-/// `Documentation/block/stat.rst`.
-const WRITE_COUNTERS: [usize; 3] = [4, 6, 13];
-
-/// What changes with each write.
-#[derive(PartialEq, Eq)]
-enum Sign {
-    Missing,
-    File(Stamp),
-    Device(u64, Vec<String>),
-}
 
 /// The signs of all that a recovery point holds.
 pub(super) struct Signs {
-    files: Vec<(PathBuf, Sign)>,
+    files: signs::Signs,
     /// The write requests that QEMU has completed, by target.
     writes: Vec<(String, i64)>,
 }
@@ -63,27 +53,6 @@ pub(super) struct Signs {
 /// The lineage and the signs of each VM's last recovery point.
 #[derive(Default)]
 pub(super) struct Idle(Mutex<BTreeMap<VmId, (u64, Arc<Signs>)>>);
-
-impl Sign {
-    fn read(path: &Path) -> Option<Self> {
-        let metadata = match fs::metadata(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Some(Self::Missing),
-            metadata => metadata.ok()?,
-        };
-        if !metadata.file_type().is_block_device() {
-            return metadata.is_file().then(|| stamp_at(path).ok().map(Self::File))?;
-        }
-        let (major, minor) = (libc::major(metadata.rdev()), libc::minor(metadata.rdev()));
-        let read =
-            |name: &str| fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/{name}")).ok();
-        // A partition has no queue of its own.
-        read("queue/iostats").or_else(|| read("../queue/iostats")).filter(|it| it.trim() == "1")?;
-        let stat = read("stat")?;
-        let counters =
-            WRITE_COUNTERS.iter().map(|at| stat.split_whitespace().nth(*at).map(String::from));
-        Some(Self::Device(metadata.rdev(), counters.chain([read("size")]).collect::<Option<_>>()?))
-    }
-}
 
 impl Signs {
     /// Call it before the capture. `None` if a write could go unnoticed.
@@ -98,12 +67,19 @@ impl Signs {
         });
         let mut writes = Vec::new();
         let signs = held.map(|(item, _)| {
+            if let Some(rest) = manifest.trusted_rest(item) {
+                let mut files = rest.iter().filter_map(|(path, sign)| match sign {
+                    Sign::File(stamp) => Some((path, *stamp)),
+                    _ => None,
+                });
+                return files.all(|(path, stamp)| has_settled(path, stamp) == Some(true)).then(|| rest.clone());
+            }
             let sign = Sign::read(item.path()).filter(|_| item.volume.is_none())?;
             let is_certain = match &sign {
                 Sign::Missing => false,
                 _ if item.overlay.is_some() => false,
                 // Another host may write to it while no guest here does.
-                Sign::Device(..) => item.changing && tracking::is_plain(manifest, item),
+                Sign::Device { .. } => item.changing && tracking::is_plain(manifest, item),
                 Sign::File(stamp) if item.writable => {
                     if item.changing && Filesystem::of(item.path()).ok()?.networked {
                         let target =
@@ -114,9 +90,9 @@ impl Signs {
                 }
                 Sign::File(stamp) => item.local()?.stamp == *stamp,
             };
-            is_certain.then(|| (item.path().to_owned(), sign))
+            is_certain.then(|| vec![(item.path().to_owned(), sign)])
         });
-        Some(Self { files: signs.collect::<Option<_>>()?, writes })
+        Some(Self { files: signs.collect::<Option<Vec<_>>>()?.concat(), writes })
     }
 
     /// Adds libvirt's files, which the round has changed itself. `None` if the VM is no longer as in the manifest.
@@ -148,7 +124,7 @@ impl Signs {
                     .iter()
                     .all(|(target, then)| write_requests(&domain, target) == Some(*then))
         };
-        self.files.iter().all(|(path, sign)| Sign::read(path).as_ref() == Some(sign))
+        signs::hold(&self.files)
             && (self.writes.is_empty() || find().is_some_and(has_not_written))
     }
 }

@@ -20,7 +20,7 @@ use super::{
     round, seal, start, storage, tracking, update, upkeep,
 };
 use crate::{
-    HypervisorError, VmId,
+    HypervisorError, RunState, VmId,
     files::{channel::FileChannel, local::LocalFiles},
     libvirt::{
         activity::{interrupt::Interrupt, phase::Work},
@@ -61,6 +61,7 @@ impl Replication {
                 pending_bytes,
                 verification,
                 is_missing: lock(&self.missing).contains(&vm),
+                is_off: self.host.listed.vm(vm).is_some_and(|it| it.state == RunState::ShutOff),
             })
         };
         self.host.records.protections.vms().into_iter().filter_map(protected).collect()
@@ -118,6 +119,8 @@ impl Replication {
             protections.change(vm, |record| {
                 record.name = name.unwrap_or_else(|| record.name.clone());
                 record.set_terms(terms);
+                // An operator who has edited a volume expects that in the point that follows.
+                record.doubt_rest();
             })?;
             if !same_host {
                 replication.host.estimates.set_pending(vm, None);
