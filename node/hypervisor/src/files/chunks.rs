@@ -1,13 +1,14 @@
 //! A file as numbered chunks. Chunks of zeros are left out, whether or not they are holes.
 
-use std::{collections::BTreeMap, fs::File, io, os::unix::fs::FileExt};
+use std::{cell::RefCell, collections::BTreeMap, fs::File, io, ops::Range, os::unix::fs::FileExt};
 
+use lifeboat_replica::{disks::Disk, ranges::between};
 use rustix::{
     fs::{SeekFrom, seek},
     io::Errno,
 };
 
-use super::digests::Digest;
+use super::{digests::Digest, export::Export};
 
 pub(crate) const CHUNK_BYTES: u64 = 1 << 20;
 /// The unit in which file systems keep holes.
@@ -32,21 +33,66 @@ pub(super) fn length(size: u64, index: u64) -> io::Result<usize> {
     }
 }
 
-pub(super) fn read(file: &File, size: u64, index: u64) -> io::Result<Vec<u8>> {
+/// What chunks are read from.
+pub(crate) trait Source {
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()>;
+
+    /// The first offset from this one on that may have data. `None` if only zeros follow.
+    fn next_data(&self, offset: u64) -> Option<u64>;
+}
+
+impl Source for File {
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_exact_at(bytes, offset)
+    }
+
+    fn next_data(&self, offset: u64) -> Option<u64> {
+        match seek(self, SeekFrom::Data(offset)) {
+            Err(Errno::NXIO) => None,
+            // Block devices do not report holes.
+            found => Some(found.unwrap_or(offset)),
+        }
+    }
+}
+
+/// An image as its guest sees it.
+pub(crate) struct Exported {
+    export: RefCell<Export>,
+    data: Vec<Range<u64>>,
+}
+
+impl Exported {
+    /// Fails unless the image has this size.
+    pub(crate) fn new(mut export: Export, size: u64) -> io::Result<Self> {
+        if export.nbd.size() != size {
+            return Err(io::Error::other("its size has changed"));
+        }
+        let data = between(&export.nbd.flagged(0..size)?, 0..size);
+        Ok(Self { export: export.into(), data })
+    }
+}
+
+impl Source for Exported {
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        self.export.borrow_mut().nbd.read(offset, bytes)
+    }
+
+    fn next_data(&self, offset: u64) -> Option<u64> {
+        let next = self.data.get(self.data.partition_point(|it| it.end <= offset))?;
+        Some(next.start.max(offset))
+    }
+}
+
+pub(super) fn read(file: &dyn Source, size: u64, index: u64) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; length(size, index)?];
-    file.read_exact_at(&mut bytes, index * CHUNK_BYTES)?;
+    file.read_at(&mut bytes, index * CHUNK_BYTES)?;
     Ok(bytes)
 }
 
 /// The numbers of the chunks from the `first` on that are not wholly in a hole.
-pub(super) fn allocated(file: &File, size: u64, first: u64) -> impl Iterator<Item = u64> {
+pub(super) fn allocated(file: &dyn Source, size: u64, first: u64) -> impl Iterator<Item = u64> {
     let from = move |index: u64| {
-        let index = match seek(file, SeekFrom::Data(index * CHUNK_BYTES)) {
-            Ok(offset) => offset / CHUNK_BYTES,
-            Err(Errno::NXIO) => return None,
-            // Block devices do not report holes.
-            Err(_) => index,
-        };
+        let index = file.next_data(index * CHUNK_BYTES)? / CHUNK_BYTES;
         (index * CHUNK_BYTES < size).then_some(index)
     };
     std::iter::successors(from(first), move |index| from(index + 1))
@@ -54,7 +100,7 @@ pub(super) fn allocated(file: &File, size: u64, first: u64) -> impl Iterator<Ite
 
 /// Hashes a file from its `first` chunk on, and shows each hash to `each` as soon as it is known.
 pub(super) fn hash_from(
-    file: &File,
+    file: &dyn Source,
     size: u64,
     first: u64,
     mut each: impl FnMut(u64, blake3::Hash) -> io::Result<()>,
@@ -67,6 +113,11 @@ pub(super) fn hash_from(
         }
     }
     Ok(hashes)
+}
+
+/// Reads all of it.
+pub(crate) fn checksum(file: &dyn Source, size: u64) -> io::Result<Digest> {
+    Ok(digest(size, &hash_from(file, size, 0, |_, _| Ok(()))?))
 }
 
 /// The checksum of a whole file.

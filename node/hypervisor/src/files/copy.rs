@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use super::chunks::CHUNK_BYTES;
 use super::{
     channel::FileChannel,
-    chunks::{self, BLOCK_BYTES, Hashes},
+    chunks::{self, BLOCK_BYTES, Hashes, Source},
     cursor::Cursor,
     digests::Digest,
 };
@@ -45,7 +45,7 @@ pub(crate) enum Step {
 /// Sends a file of `size` bytes from its `first` chunk on, and returns the checksum of that part. `None` if it has paused.
 pub(crate) fn send(
     channel: &FileChannel,
-    file: &File,
+    file: &dyn Source,
     size: u64,
     first: u64,
     pause_at: Option<Instant>,

@@ -59,19 +59,26 @@ impl Digests {
     }
 
     /// The same, but waits until it is computed or `within` has passed.
-    pub(crate) fn wait(&self, path: &Path, mut within: Duration) -> io::Result<Option<Digest>> {
+    pub(crate) fn wait(&self, path: &Path, within: Duration) -> io::Result<Option<Digest>> {
         let file = access::open(path)?;
         let stamp = stamp_of(&file.metadata()?);
+        self.wait_for(path, stamp, within, move || chunks::checksum(&file, status::length(&file)?))
+    }
+
+    /// The same for anything that has a path and a version. `compute` runs on a thread of its own, if at all.
+    pub(crate) fn wait_for(
+        &self,
+        path: &Path,
+        stamp: Stamp,
+        mut within: Duration,
+        compute: impl FnOnce() -> io::Result<Digest> + Send + 'static,
+    ) -> io::Result<Option<Digest>> {
         let mut table = self.table();
         let computation = match table.get(path) {
             Some((known, computation)) if *known == stamp => Arc::clone(computation),
             _ => {
                 let computation = Arc::<Computation>::default();
                 let own = Arc::clone(&computation);
-                let compute = move || {
-                    let size = status::length(&file)?;
-                    Ok(chunks::digest(size, &chunks::hash_from(&file, size, 0, |_, _| Ok(()))?))
-                };
                 thread::Builder::new().name("checksum".into()).spawn(move || own.end(compute()))?;
                 table.insert(path.to_owned(), (stamp, Arc::clone(&computation)));
                 within = within.max(BRIEF_WAIT);

@@ -9,7 +9,7 @@ use std::{
 
 use virt::domain::Domain;
 
-use super::{Host, ties};
+use super::{Host, ties, volumes};
 use crate::{
     VmId,
     files::{
@@ -286,11 +286,13 @@ pub(crate) fn add_digests(
     due: Instant,
 ) -> Result<bool, Failure> {
     let mut has_new = false;
-    for item in manifest.items.iter_mut().filter(|item| names.contains(&item.name)) {
-        if let Backend::Local(local) = &mut item.backend {
-            let within = due.saturating_duration_since(Instant::now());
-            let digest = host.digests.wait(&local.resolved, within);
-            let digest = digest.map_err(crate::files::at(&local.resolved))?;
+    for index in 0..manifest.items.len() {
+        let (item, within) = (&manifest.items[index], due.saturating_duration_since(Instant::now()));
+        if !names.contains(&item.name) {
+            continue;
+        }
+        let digest = volumes::digest(host, manifest, item, within).map_err(crate::files::at(item.path()))?;
+        if let Backend::Local(local) = &mut manifest.items[index].backend {
             has_new |= digest.is_some() && digest != local.digest;
             local.digest = digest;
         }

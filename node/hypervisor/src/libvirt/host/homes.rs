@@ -100,7 +100,7 @@ pub(crate) fn keep(host: &Host, domain: &Domain, manifest: &mut Manifest) -> Res
     let known = host.records.homes.get(vm).unwrap_or_default();
     let run = run_of(&host.config.run_directory, &manifest.name);
     if run.is_some() && run != known.run {
-        // A manager writes a new configuration drive under the same name.
+        // Release 0.3.0 made a copy of each read-only volume.
         let media = manifest.volumes().iter().filter(|it| !it.writable);
         media
             .filter(|_| !host.records.replicas.contains(vm))

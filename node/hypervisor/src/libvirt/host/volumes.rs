@@ -1,9 +1,11 @@
-//! Measures the volumes of this host's VMs, so that a manifest can have files in their place.
+//! Measures and reads the volumes of this host's VMs, so that a manifest can have files in their place.
+//!
+//! Invariant: no file is written for that. A volume is read when it is sent.
 
 use std::{
     collections::BTreeMap,
     fs::File,
-    path::PathBuf,
+    io, os::unix::fs::MetadataExt, path::{Path, PathBuf},
     sync::Mutex,
     time::{Duration, Instant},
 };
@@ -13,20 +15,20 @@ use virt::connect::Connect;
 use super::Host;
 use crate::{
     files::{
-        access::Access,
+        access::Access, at, chunks::{self, Exported}, digests::Digest,
         export::{Export, Mode},
         nbd::Context,
         paths,
         status::Stamp,
     },
     libvirt::{
-        api::failure::Failure,
+        api::{failure::Failure, link, names},
         disks::{
             staging,
             volume::{self, Opener},
         },
         needs::{
-            Kind, Local, Manifest, survey,
+            Item, Kind, Local, Manifest,
             volumes::{Measure, Measures, Volume},
         },
         support::lock,
@@ -42,8 +44,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(20);
 #[derive(Default)]
 pub(crate) struct Measured {
     results: Mutex<BTreeMap<PathBuf, (Instant, Measure)>>,
-    /// Held while a read-only volume is copied.
-    copying: Mutex<()>,
 }
 
 /// Takes earlier results that are `fresh` enough.
@@ -56,7 +56,7 @@ pub(crate) fn measure(
     let measure = |volume: &Volume| {
         let known = lock(&host.measured.results).get(&volume.stand_in).cloned();
         let known = known.filter(|(at, result)| match result {
-            Ok(_) => volume.writable && at.elapsed() < fresh,
+            Ok(_) => at.elapsed() < fresh,
             Err(_) => at.elapsed() < fresh.min(RETRY_AFTER),
         });
         let result = known.map(|(_, result)| result).unwrap_or_else(|| {
@@ -66,9 +66,49 @@ pub(crate) fn measure(
             all.insert(volume.stand_in.clone(), (Instant::now(), result.clone()));
             result
         });
-        (volume.target.clone(), result)
+        let with_version = |local: Local| match volume.writable {
+            true => local,
+            false => Local { stamp: version(host, manifest, volume, local.size), ..local },
+        };
+        (volume.target.clone(), result.map(with_version))
     };
     manifest.volumes().iter().map(measure).collect()
+}
+
+/// The stamp of a read-only volume. Unless it is a file, it may be another with each start of its VM: a manager writes a new
+/// configuration drive under the same name.
+fn version(host: &Host, manifest: &Manifest, volume: &Volume, size: u64) -> Stamp {
+    let is_file = manifest.items.iter().any(|it| it.name == volume.name && it.is_plain_file());
+    let witness = match manifest.run {
+        _ if is_file => volume.name.clone().into(),
+        Some(_) => names::pid_file(&host.config.run_directory, &manifest.name),
+        None => names::log_file(&manifest.name),
+    };
+    let modified = witness.metadata().map_or((0, 0), |it| (it.mtime(), it.mtime_nsec()));
+    Stamp::new(0, size, modified)
+}
+
+/// The checksum of an item of this host's VM, which is computed in the background. `None` if that takes longer than `within`.
+pub(crate) fn digest(
+    host: &Host,
+    manifest: &Manifest,
+    item: &Item,
+    within: Duration,
+) -> io::Result<Option<Digest>> {
+    let Some(&Local { ref resolved, size, stamp, .. }) = item.local() else { return Ok(None) };
+    let Some(volume) = manifest.volume_of(item).cloned() else {
+        return host.digests.wait(resolved, within);
+    };
+    let (uri, sockets) = (host.config.uri.clone(), host.nbd_sockets());
+    let compute = move || chunks::checksum(&open(&uri, &sockets, &volume, size)?, size);
+    host.digests.wait_for(resolved, stamp, within, compute)
+}
+
+/// A volume of this size, as the contents of its stand-in.
+pub(crate) fn open(uri: &str, sockets: &Path, volume: &Volume, size: u64) -> io::Result<Exported> {
+    let opener = link::open(uri).map_err(Failure::from).and_then(|it| Opener::new(&it, volume));
+    let export = opener.map_err(io::Error::other)?.open(sockets, Mode::Read(Context::Zeros));
+    export.and_then(|it| Exported::new(it, size)).map_err(at(volume.name.as_ref()))
 }
 
 /// Describes the VM as another site will have it.
@@ -89,7 +129,7 @@ pub(crate) fn read(host: &Host, connection: &Connect, volume: &Volume) -> Result
 pub(crate) fn copy_to(
     host: &Host,
     from: &mut Export,
-    file: &std::path::Path,
+    file: &Path,
 ) -> Result<(), Failure> {
     let partial = paths::partial(file);
     let created = File::create(&partial)?;
@@ -104,17 +144,9 @@ pub(crate) fn copy_to(
     Ok(paths::rename_new(&partial, file)?)
 }
 
-/// A read-only volume gets its stand-in on this host, and travels as any other file.
 fn examine(host: &Host, connection: &Connect, volume: &Volume) -> Result<Local, Failure> {
     let (file, directory) = (&volume.stand_in, paths::directory(&volume.stand_in));
     staging::create_directory(directory, None, None)?;
-    if !volume.writable {
-        let _alone = lock(&host.measured.copying);
-        if !file.try_exists()? {
-            copy_to(host, &mut read(host, connection, volume)?, file)?;
-        }
-        return Ok(survey::examine(file, false)?);
-    }
     let mut export = read(host, connection, volume)?;
     let size = export.nbd.size();
     Ok(Local {

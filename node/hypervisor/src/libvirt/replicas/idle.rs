@@ -74,6 +74,10 @@ impl Signs {
                 });
                 return files.all(|(path, stamp)| has_settled(path, stamp) == Some(true)).then(|| rest.clone());
             }
+            // It changes only with the VM's definition or state.
+            if !item.writable && manifest.volume_of(item).is_some() {
+                return Some(Vec::new());
+            }
             let sign = Sign::read(item.path()).filter(|_| item.volume.is_none())?;
             let is_certain = match &sign {
                 Sign::Missing => false,

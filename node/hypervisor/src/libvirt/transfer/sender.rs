@@ -12,6 +12,7 @@ use crate::{
     files::{
         access, at,
         channel::FileChannel,
+ chunks::Source,
         copy::{self, CHUNK_BYTES, Step},
         status::stamp_of,
     },
@@ -96,7 +97,6 @@ pub(crate) fn serve(
     };
     let send = |index: usize, first_chunk: u64, pause_at: Option<Instant>| {
         let Local { resolved, size, stamp, .. } = local(index)?;
-        let file = access::open(resolved).map_err(at(resolved))?;
         if manifest.is_round() {
             host.estimates.set_left(manifest.vm, Some(left_in_round(manifest, index, first_chunk)));
         }
@@ -108,8 +108,14 @@ pub(crate) fn serve(
                 host.estimates.count_down(manifest.vm, bytes);
             }
         };
-        let digest = copy::send(channel, &file, *size, first_chunk, pause_at, report)?;
-        let is_unchanged = stamp_of(&file.metadata()?) == *stamp;
+        let copy = |from: &dyn Source| copy::send(channel, from, *size, first_chunk, pause_at, report);
+        let (digest, is_unchanged) = match manifest.volume_of(&manifest.items[index]) {
+            Some(volume) => (copy(&volumes::open(&host.config.uri, &host.nbd_sockets(), volume, *size)?)?, true),
+            None => {
+                let file = access::open(resolved).map_err(at(resolved))?;
+                (copy(&file)?, stamp_of(&file.metadata()?) == *stamp)
+            }
+        };
         if !is_unchanged && !manifest.items[index].changing {
             return Err(Failure::Changed(resolved.display().to_string()));
         }
@@ -136,10 +142,13 @@ pub(crate) fn serve(
             }
             Request::Verify(index, theirs) => {
                 let Local { resolved, allocated, .. } = local(index)?;
-                while host.digests.wait(resolved, CHECKSUM_WITHIN)?.is_none() {
-                    transfer.check()?;
-                }
-                if host.digests.get(resolved)? != Some(theirs) {
+                let own = loop {
+                    match volumes::digest(host, manifest, &manifest.items[index], CHECKSUM_WITHIN)? {
+                        Some(digest) => break digest,
+                        None => transfer.check()?,
+                    }
+                };
+                if own != theirs {
                     return Err(Failure::Refused(format!(
                         "another VM has brought a different {}",
                         resolved.display()
