@@ -21,6 +21,7 @@ pub mod retention;
 pub mod round;
 pub mod session;
 pub mod simulation;
+pub mod space;
 pub mod storage;
 pub mod suite;
 pub mod target;

@@ -70,6 +70,13 @@ pub struct Space {
     pub writes_in_place: bool,
 }
 
+impl Space {
+    /// What Lifeboat may write: the free space beyond the [reserve](crate::space).
+    pub fn spare_bytes(self) -> u64 {
+        crate::space::spare(self.free_bytes, self.total_bytes)
+    }
+}
+
 /// One image of a disk. A *chain* lists them from the top, and only the last one's header decides about further images.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

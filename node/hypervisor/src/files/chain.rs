@@ -39,7 +39,7 @@ pub(crate) fn present(overlay: &Path) -> io::Result<Vec<Range<u64>>> {
 }
 
 /// The most that [`flatten`] writes for an image and its backing images as qcow2.
-pub(super) fn flattened_bytes(image: &Layer) -> io::Result<u64> {
+pub(crate) fn flattened_bytes(image: &Layer) -> io::Result<u64> {
     #[derive(serde::Deserialize)]
     struct Measure {
         required: u64,

@@ -15,6 +15,7 @@ use super::{
     chunks::{self, BLOCK_BYTES, Hashes, Source},
     cursor::Cursor,
     digests::Digest,
+    status,
 };
 
 /// Progress is reported this often, so that it shows at the smallest share too.
@@ -163,6 +164,7 @@ impl Copy<'_> {
             }
             if has_data {
                 channel.receive_bytes(&mut bytes)?;
+                status::require_room(self.file, CHUNK_BYTES.min(self.size))?;
                 write_sparsely(self.file, &bytes, offset)?;
                 self.hashes.insert(index, blake3::hash(&bytes));
                 (self.next_chunk, written) = (index + 1, written + 1);
@@ -200,7 +202,6 @@ mod tests {
     use std::{os::unix::net::UnixStream, thread};
 
     use super::*;
-    use crate::files::status;
 
     const MIB: u64 = CHUNK_BYTES;
     const SIZE: u64 = 8 * MIB + 100;

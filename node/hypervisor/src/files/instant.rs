@@ -169,7 +169,7 @@ impl Followed {
                 if digest == *known {
                     continue;
                 }
-                has_room = has_room || Filesystem::of(&self.path)?.free_bytes >= self.spare_bytes;
+                has_room = has_room || Filesystem::of(&self.path)?.spare_bytes >= self.spare_bytes;
                 if !has_room {
                     return Err(at(paths::directory(&self.path))(
                         io::ErrorKind::StorageFull.into(),

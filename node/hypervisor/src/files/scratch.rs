@@ -38,7 +38,7 @@ impl ScratchFile {
 impl Scratch for ScratchFile {
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         if offset >= self.checked_bytes {
-            if Filesystem::of(&self.beside)?.free_bytes < self.spare_bytes {
+            if Filesystem::of(&self.beside)?.spare_bytes < self.spare_bytes {
                 return Err(at(paths::directory(&self.beside))(io::ErrorKind::StorageFull.into()));
             }
             self.checked_bytes = offset + CHECKS_EVERY_BYTES;

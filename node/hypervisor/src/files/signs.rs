@@ -19,7 +19,11 @@ pub(crate) enum Sign {
     Missing,
     File(Stamp),
     /// Its counters begin anew with each boot.
-    Device { boot: String, number: u64, counters: Vec<String> },
+    Device {
+        boot: String,
+        number: u64,
+        counters: Vec<String>,
+    },
 }
 
 /// Each with the path that it was read from.

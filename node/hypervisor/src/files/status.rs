@@ -106,7 +106,10 @@ fn is_locked(file: &File, start: i64, length: i64) -> bool {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Filesystem {
     pub(crate) id: u64,
+    /// What a guest can still write.
     pub(crate) free_bytes: u64,
+    /// What Lifeboat may write, which leaves the [reserve](lifeboat_replica::space).
+    pub(crate) spare_bytes: u64,
     pub(crate) read_only: bool,
     /// Whether other hosts may have mounted it too.
     pub(crate) networked: bool,
@@ -116,13 +119,30 @@ impl Filesystem {
     pub(crate) fn of(path: &Path) -> io::Result<Self> {
         let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
         let space = rustix::fs::statvfs(existing)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
         Ok(Self {
             id: fs::metadata(existing)?.dev(),
-            free_bytes: space.f_bavail.saturating_mul(space.f_frsize),
+            free_bytes: bytes(space.f_bavail),
+            spare_bytes: lifeboat_replica::space::spare(
+                bytes(space.f_bavail),
+                bytes(space.f_blocks),
+            ),
             read_only: space.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY),
             networked: NETWORK_FILESYSTEMS.contains(&(rustix::fs::statfs(existing)?.f_type as u32)),
         })
     }
+}
+
+/// Fails if writing so many bytes to a file could take from the reserve of its file system.
+pub(crate) fn require_room(file: &File, bytes: u64) -> io::Result<()> {
+    let space = rustix::fs::fstatvfs(file)?;
+    let [free, total] =
+        [space.f_bavail, space.f_blocks].map(|it| it.saturating_mul(space.f_frsize));
+    if file.metadata()?.is_file() && lifeboat_replica::space::spare(free, total) < bytes {
+        let text = "not enough disk space for the rest of the copy; free space there [no-space]";
+        return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+    }
+    Ok(())
 }
 
 /// 0 for a missing file.

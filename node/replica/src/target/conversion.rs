@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Earlier, Form, ReplicaHost, Target, no_space, reserve};
+use super::{Earlier, Form, ReplicaHost, Target, no_space};
 use crate::{
     names,
     storage::{Files, Images, Layer},
@@ -43,8 +43,7 @@ impl<H: ReplicaHost> Target<'_, H> {
         let bytes: u64 = stored.iter().map(|it| files.allocated(&it.file)).sum();
         files.remove(old.converted_images())?;
         for image in &stored {
-            let space = files.space(&image.file)?;
-            if space.free_bytes < bytes + reserve(space) {
+            if files.space(&image.file)?.spare_bytes() < bytes {
                 return Err(no_space(&image.file, "to convert a recovery point"));
             }
         }

@@ -38,6 +38,7 @@ impl<H: ReplicaHost> Target<'_, H> {
         let mut replica = self.replica();
         point.state.iter().try_for_each(|held| point.item(held).map(drop))?;
         let layers = point.layers()?;
+        self.keep_replaced(&mut replica, &point)?;
         let has_room_for_history =
             self.make_room_for_merge(&layers, self.keeps_points(&replica))?;
         if !has_room_for_history && self.has_minimum() {

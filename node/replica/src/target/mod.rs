@@ -1,13 +1,14 @@
 //! The replica's host: receives rounds, merges them, and keeps earlier recovery points.
 //!
 //! A [`Replica`] and a [`History`] record one VM's files. A [`Reception`] takes a round's blocks, `merge` makes them the
-//! recovery point, and `undo` saves what they overwrite. `prune` and `room` delete points, and `seal` and `sharing` make them
+//! recovery point, and `undo` and `keep` save what they overwrite. `prune` and `room` delete points, and `seal` and `sharing` make them
 //! independent of a VM that has taken the replica over. A [`Selected`] point boots after `rewind`, or `layered` on overlays.
 //!
 //! Invariant: after a power cut at any step, every listed point reads as it did.
 
 mod conversion;
 mod history;
+mod keep;
 mod layered;
 mod merge;
 mod minimum;
@@ -35,7 +36,6 @@ pub use self::{
     history::{Earlier, Form, History, shown},
     merge::Next,
     presence::Unavailable,
-    prune::reserve,
     reception::{Holding, Incoming, Leg, Preparer, Reception, out_of_turn},
     record::{Held, Layered, Point, Promotion, Replacement, Replica},
     room::{Intake, exclusive_bytes, no_space},

@@ -6,15 +6,9 @@ use super::{Earlier, Form, History, ReplicaHost, Schema, Target, history::Reason
 use crate::{
     names::directory,
     retention::{self, Taken},
+    space,
     storage::{Files, Images, Layer, Space},
 };
-
-const LARGEST_RESERVE: u64 = 10 << 30;
-
-/// What points leave free for guests: a twentieth of their file system, up to 10 GiB.
-pub fn reserve(space: Space) -> u64 {
-    (space.total_bytes / 20).min(LARGEST_RESERVE)
-}
 
 fn selected(history: &History<impl Schema>, now_ms: u64) -> BTreeSet<u64> {
     let taken = |it: &Earlier| Taken { time_ms: it.time_ms, running_ms: it.running_ms };
@@ -121,13 +115,15 @@ impl<H: ReplicaHost> Target<'_, H> {
         self.files().status(file).is_ok_and(|it| it.is_some_and(|it| it.filesystem == filesystem))
     }
 
-    /// Ends test copies, and then removes the oldest points of any VM, until so many `bytes` fit at `path`. Removes nothing
-    /// if they cannot fit. A replica's own point always stays. The bytes must be measured, not estimated.
+    /// Ends test copies, and then removes the oldest points of any VM, until so many `bytes` fit at `path` beside the
+    /// reserve. Removes nothing if they cannot fit. A replica's own point always stays. The bytes must be measured, not estimated.
     pub fn make_room(self, path: &Path, bytes: u64) -> io::Result<()> {
         let (host, files) = (self.host, self.files());
-        let space @ Space { filesystem, free_bytes, .. } = files.space(path)?;
-        let wanted = bytes.saturating_add(reserve(space));
-        if free_bytes >= wanted || free_bytes.saturating_add(self.reclaimable(filesystem)) < bytes {
+        let Space { filesystem, free_bytes, total_bytes, .. } = files.space(path)?;
+        let wanted = bytes.saturating_add(space::reserve(total_bytes));
+        let can_fit =
+            || bytes == 0 || free_bytes.saturating_add(self.reclaimable(filesystem)) >= wanted;
+        if free_bytes >= wanted || !can_fit() {
             return Ok(());
         }
         for (vm, own) in host.test_copies() {

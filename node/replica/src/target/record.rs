@@ -72,6 +72,9 @@ pub struct Replica<S: Schema> {
     /// After a migration, the VM runs on its former replica. If a block of that was damaged, only these have it right.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub originals: BTreeMap<PathBuf, PathBuf>,
+    /// The copies of each disk from before a round replaced most of it, the oldest first. They outlast the replica.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(super) kept: BTreeMap<PathBuf, Vec<PathBuf>>,
 }
 
 /// A read-only file that a round has set aside for a newer one.

@@ -6,11 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{ReplicaHost, Target, record::top_of, reserve};
+use super::{ReplicaHost, Target, record::top_of};
 use crate::{
     names::{backlog_of, delta_of, directory},
     ranges::{length, overlap},
-    storage::{Files, Images, Layer, Space},
+    storage::{Files, Images, Layer},
 };
 
 /// For an image's tables, and for the small files of a round.
@@ -33,11 +33,12 @@ impl Intake {
         file: &Path,
         dirty_bytes: Option<u64>,
     ) -> io::Result<Self> {
-        let Space { filesystem, free_bytes, .. } = target.files().space(file)?;
+        let space = target.files().space(file)?;
+        let (filesystem, spare_bytes) = (space.filesystem, space.spare_bytes());
         let most = || {
-            free_bytes + target.reclaimable(filesystem) + target.files().allocated(&delta_of(file))
+            spare_bytes + target.reclaimable(filesystem) + target.files().allocated(&delta_of(file))
         };
-        let may_delete = dirty_bytes.is_none_or(|dirty| dirty <= free_bytes || dirty <= most());
+        let may_delete = dirty_bytes.is_none_or(|dirty| dirty <= spare_bytes || dirty <= most());
         let reserved = target.host.reserved(target.vm, filesystem);
         Ok(Self { file: file.into(), may_delete, reserved })
     }
@@ -45,7 +46,7 @@ impl Intake {
     /// Fails if so many more bytes do not fit.
     pub fn admit(&mut self, target: Target<'_, impl ReplicaHost>, bytes: u64) -> io::Result<()> {
         let space = target.files().space(&self.file)?;
-        if space.free_bytes >= bytes + HEADROOM + self.reserved + reserve(space) {
+        if space.spare_bytes() >= bytes + HEADROOM + self.reserved {
             return Ok(());
         }
         self.reserved = target.host.reserved(target.vm, space.filesystem);
@@ -53,7 +54,7 @@ impl Intake {
         if self.may_delete {
             target.make_room(&self.file, needed)?;
         }
-        match target.files().space(&self.file)?.free_bytes >= needed {
+        match target.files().space(&self.file)?.spare_bytes() >= needed {
             true => Ok(()),
             false => Err(no_space(&self.file, "for the blocks that have changed")),
         }
@@ -113,7 +114,8 @@ impl<H: ReplicaHost> Target<'_, H> {
         Ok(most.saturating_sub(length(&rewritten)))
     }
 
-    /// Fails unless the merge of a replica's backlog fits. A recovery may need any point, so none makes room.
+    /// Fails unless the merge of a replica's backlog fits. A recovery may need any point, so none makes room. It may use
+    /// the reserve, because it frees more than it takes.
     pub(super) fn require_room_for_backlog(self, replica: &Layer) -> io::Result<()> {
         let (backlog, free_bytes) =
             (backlog_of(&replica.file), self.files().space(&replica.file)?.free_bytes);
@@ -144,9 +146,10 @@ impl<H: ReplicaHost> Target<'_, H> {
                     io::Result::Ok(Merge { growth: sum.growth + growth, undo: sum.undo + undo })
                 })
             };
-            let has = |bytes: u64| self.files().space(path).map(|it| it.free_bytes >= bytes);
+            let has = |bytes: u64| self.files().space(path).map(|it| it.spare_bytes() >= bytes);
             let most = total(Self::merge_at_most)?;
-            if has(most.growth + most.undo + reserve(self.files().space(path)?))? {
+            // With nothing to spare, points may have to give way to the reserve.
+            if has((most.growth + most.undo).max(1))? {
                 continue;
             }
             let Merge { growth, undo } = total(Self::measure_merge)?;

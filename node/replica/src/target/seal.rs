@@ -160,7 +160,7 @@ impl<H: ReplicaHost> Target<'_, H> {
         // An earlier attempt may have left it.
         self.files().remove([copy])?;
         self.make_room(copy, bytes)?;
-        match self.files().space(copy)?.free_bytes >= bytes {
+        match self.files().space(copy)?.spare_bytes() >= bytes {
             true => Ok(()),
             false => Err(super::no_space(
                 copy,

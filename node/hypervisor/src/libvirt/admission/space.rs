@@ -40,7 +40,7 @@ pub(super) fn check(
         let resumed =
             sum(placements.iter().map(|own| status::allocated_at(&paths::partial(&own.path))));
         let free = filesystem
-            .free_bytes
+            .spare_bytes
             .saturating_add(resumed)
             .saturating_sub(sum(reserved.into_values()));
         let needed = sum(placements.iter().map(|own| own.bytes));
@@ -64,7 +64,7 @@ pub(super) fn check(
 /// Their size is an estimate, which is good for a plan's times alone. They are counted as they arrive.
 pub(super) fn check_delta(to: &mut Placement, reclaimable: impl Fn(u64) -> u64) -> Option<Finding> {
     let filesystem = to.filesystem.take()?;
-    blocker(&to.path, filesystem, 0, filesystem.free_bytes + reclaimable(filesystem.id))
+    blocker(&to.path, filesystem, 0, filesystem.spare_bytes + reclaimable(filesystem.id))
 }
 
 fn blocker(path: &Path, filesystem: Filesystem, needed: u64, free: u64) -> Option<Finding> {
@@ -95,7 +95,7 @@ pub(super) fn count_as_free(actions: &mut [Action], reclaimable: impl Fn(u64) ->
         if let Action::Copy(placement) = action
             && let Some(filesystem) = &mut placement.filesystem
         {
-            filesystem.free_bytes += reclaimable(filesystem.id);
+            filesystem.spare_bytes += reclaimable(filesystem.id);
         }
     }
 }

@@ -14,8 +14,6 @@ use crate::files::{at, chunks::is_zero, paths, status::Filesystem};
 
 /// So much is written after each sync of the saved blocks.
 const BATCH_BYTES: u64 = 16 << 20;
-/// What stays free for the host's other work.
-const SPARE_BYTES: u64 = 256 << 20;
 
 /// A disk whose earlier data goes to a sparse file, at the same offsets. No range may be read again before a flush.
 pub(crate) struct Undoable<'a, D> {
@@ -59,7 +57,7 @@ impl<'a, D: WritableDisk> Undoable<'a, D> {
             if is_zero(&old) {
                 continue;
             }
-            if Filesystem::of(path)?.free_bytes < SPARE_BYTES {
+            if Filesystem::of(path)?.spare_bytes < length {
                 return Err(io::Error::new(
                     io::ErrorKind::StorageFull,
                     "no space for the blocks that the return overwrites; free some, or set accept-loss='home-writes' in the VM's policy",

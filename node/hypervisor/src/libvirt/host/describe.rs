@@ -140,7 +140,8 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
     for item in &mut survey.items {
         item.declared = item.target.as_ref().and_then(|target| policy.disks.get(target)).copied();
         if item.writable && item.role == Role::Disk && !item.shareable {
-            let own = item.local().and_then(|_| Some((item.path().into(), Sign::read(item.path())?)));
+            let own =
+                item.local().and_then(|_| Some((item.path().into(), Sign::read(item.path())?)));
             item.rest = last_start.clone().map(|start| [start].into_iter().chain(own).collect());
         }
         let error = survey.errors.iter().find(|(name, _)| *name == item.name);
@@ -287,11 +288,13 @@ pub(crate) fn add_digests(
 ) -> Result<bool, Failure> {
     let mut has_new = false;
     for index in 0..manifest.items.len() {
-        let (item, within) = (&manifest.items[index], due.saturating_duration_since(Instant::now()));
+        let (item, within) =
+            (&manifest.items[index], due.saturating_duration_since(Instant::now()));
         if !names.contains(&item.name) {
             continue;
         }
-        let digest = volumes::digest(host, manifest, item, within).map_err(crate::files::at(item.path()))?;
+        let digest =
+            volumes::digest(host, manifest, item, within).map_err(crate::files::at(item.path()))?;
         if let Backend::Local(local) = &mut manifest.items[index].backend {
             has_new |= digest.is_some() && digest != local.digest;
             local.digest = digest;

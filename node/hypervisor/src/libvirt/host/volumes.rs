@@ -5,7 +5,9 @@
 use std::{
     collections::BTreeMap,
     fs::File,
-    io, os::unix::fs::MetadataExt, path::{Path, PathBuf},
+    io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
     sync::Mutex,
     time::{Duration, Instant},
 };
@@ -15,7 +17,10 @@ use virt::connect::Connect;
 use super::Host;
 use crate::{
     files::{
-        access::Access, at, chunks::{self, Exported}, digests::Digest,
+        access::Access,
+        at,
+        chunks::{self, Exported},
+        digests::Digest,
         export::{Export, Mode},
         nbd::Context,
         paths,
@@ -126,11 +131,7 @@ pub(crate) fn read(host: &Host, connection: &Connect, volume: &Volume) -> Result
 }
 
 /// Copies a volume to a new sparse raw file.
-pub(crate) fn copy_to(
-    host: &Host,
-    from: &mut Export,
-    file: &Path,
-) -> Result<(), Failure> {
+pub(crate) fn copy_to(host: &Host, from: &mut Export, file: &Path) -> Result<(), Failure> {
     let partial = paths::partial(file);
     let created = File::create(&partial)?;
     Access::of_qemu().apply(&created, None)?;

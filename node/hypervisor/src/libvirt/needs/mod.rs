@@ -33,7 +33,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     VmId,
-    files::{access::Access, chain::Layer, digests::Digest, image::Qcow2, signs::Signs, status::Stamp},
+    files::{
+        access::Access, chain::Layer, digests::Digest, image::Qcow2, signs::Signs, status::Stamp,
+    },
     preflight::{Finding, Mapping},
     replicas::Terms,
 };

@@ -171,7 +171,14 @@ impl Mark {
     fn new(manifest: &Manifest, item: &Item, since: Since) -> Option<Self> {
         let data_bytes =
             item.local().map(|it| if it.header.is_some() { it.size } else { it.allocated });
-        Some(Self { shape: shape(manifest, item)?, since, data_bytes, data_end: None, saved: None, rest: None })
+        Some(Self {
+            shape: shape(manifest, item)?,
+            since,
+            data_bytes,
+            data_end: None,
+            saved: None,
+            rest: None,
+        })
     }
 
     /// Whether the disk is deleted, or it or a backing image is another file now or has lost half of its data.
@@ -247,7 +254,9 @@ impl Mark {
         match &self.since {
             _ if shape(manifest, item).as_ref() != Some(&self.shape) => Changes::Unknown,
             _ if self.is_blank() => Changes::None,
-            _ if self.rest.is_some() && self.rest.as_ref() == manifest.trusted_rest(item) => Changes::None,
+            _ if self.rest.is_some() && self.rest.as_ref() == manifest.trusted_rest(item) => {
+                Changes::None
+            }
             _ if !item.changing && item.top_stamp() == self.saved => Changes::Saved,
             Since::Resting(stamp) if !item.changing && item.top_stamp() == Some(*stamp) => {
                 Changes::None

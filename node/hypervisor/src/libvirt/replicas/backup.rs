@@ -50,7 +50,7 @@ const SPACE_POLL: Duration = Duration::from_millis(100);
 const END_POLL: Duration = Duration::from_millis(20);
 const ENDS_WITHIN: Duration = Duration::from_secs(15);
 pub(super) const LOW_ON_SPACE: &str =
-    "less than 256 MiB are free beside the VM's disks at the source; free some space there";
+    "the file system of the VM's disks at the source is almost full; free some space there";
 
 /// A job that has begun. [`end`] ends it.
 pub(super) struct Backup {
@@ -65,7 +65,7 @@ pub(super) fn scratch(item: &Item) -> PathBuf {
 }
 
 pub(super) fn has_space(files: &[PathBuf]) -> bool {
-    files.iter().all(|file| Filesystem::of(file).is_ok_and(|it| it.free_bytes >= SPARE_BYTES))
+    files.iter().all(|file| Filesystem::of(file).is_ok_and(|it| it.spare_bytes >= SPARE_BYTES))
 }
 
 impl Backup {

@@ -163,7 +163,9 @@ impl<'a> Capture<'a> {
             // Without the identity of its QEMU, no later round could trust a bitmap.
             true if run.is_none() => Changes::Unknown,
             true => tracking::choose(manifest, item, tracks && bitmaps::can_track(item)),
-            false if !item.is_plain_file() && manifest.trusted_rest(item).is_none() => Changes::Unknown,
+            false if !item.is_plain_file() && manifest.trusted_rest(item).is_none() => {
+                Changes::Unknown
+            }
             false => Changes::None,
         };
         self.tracking = self.subject.disks.iter().map(choose).collect();

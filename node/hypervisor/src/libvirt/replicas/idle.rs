@@ -21,7 +21,10 @@ use virt::domain::Domain;
 use super::tracking;
 use crate::{
     VmId,
-    files::{signs::{self, Sign}, status::{Filesystem, Stamp, stamp_of}},
+    files::{
+        signs::{self, Sign},
+        status::{Filesystem, Stamp, stamp_of},
+    },
     libvirt::{
         activity::phase::Work,
         api::{
@@ -72,7 +75,9 @@ impl Signs {
                     Sign::File(stamp) => Some((path, *stamp)),
                     _ => None,
                 });
-                return files.all(|(path, stamp)| has_settled(path, stamp) == Some(true)).then(|| rest.clone());
+                return files
+                    .all(|(path, stamp)| has_settled(path, stamp) == Some(true))
+                    .then(|| rest.clone());
             }
             // It changes only with the VM's definition or state.
             if !item.writable && manifest.volume_of(item).is_some() {
@@ -128,8 +133,7 @@ impl Signs {
                     .iter()
                     .all(|(target, then)| write_requests(&domain, target) == Some(*then))
         };
-        signs::hold(&self.files)
-            && (self.writes.is_empty() || find().is_some_and(has_not_written))
+        signs::hold(&self.files) && (self.writes.is_empty() || find().is_some_and(has_not_written))
     }
 }
 

@@ -160,7 +160,7 @@ pub(crate) fn check_room(Selected { point, .. }: &Selected) -> Result<(), Failur
             .sum();
         let bytes = needed.entry(filesystem.id).or_default();
         *bytes += data.min(item.virtual_size().unwrap_or(data));
-        if *bytes > filesystem.free_bytes {
+        if *bytes > filesystem.spare_bytes {
             let directory = paths::directory(&held.file).display();
             return Err(Failure::Refused(format!(
                 "a copy of that point needs {} MiB in {directory}; free space there",

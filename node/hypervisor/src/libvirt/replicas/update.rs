@@ -93,11 +93,14 @@ impl<'a> Update<'a> {
         target.resume_merge(&mut replica)?;
         replacement::rebase(self.host, vm, &mut replica)?;
         let is_continued = self.continues(&replica);
-        if !self.manifest.is_round() || !is_continued || last_copy::is_due(&replica, self.manifest)
+        let compared = Vec::from_iter(self.disks.values().map(|it| it.file));
+        if !self.manifest.is_round()
+            || !is_continued
+            || last_copy::is_due(&replica, self.manifest, &compared)
         {
             target.take_back(&mut replica)?;
         }
-        last_copy::keep(&replica, self.manifest)?;
+        last_copy::keep(&replica, self.manifest, &compared)?;
         if self.manifest.is_round() || self.decision.assessment.uses_replica() {
             if !is_continued {
                 target.seal(&replica)?;

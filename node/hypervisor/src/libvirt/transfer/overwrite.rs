@@ -31,8 +31,6 @@ use crate::{
     },
 };
 
-/// What a whole copy leaves free for the host's other work.
-const SPARE_BYTES: u64 = 1 << 30;
 const REPORTS_EVERY: Duration = Duration::from_secs(1);
 
 /// Has `write` change the volume. `report` is called while a long preparation makes progress.
@@ -92,7 +90,7 @@ fn keep_whole(
     }
     let (file, data) = (paths::dated(&volume.stand_in, "kept"), volume::data(&mut export.nbd)?);
     let bytes: u64 = data.iter().map(|it| it.end - it.start).sum();
-    if Filesystem::of(&file)?.free_bytes < bytes.saturating_add(SPARE_BYTES) {
+    if Filesystem::of(&file)?.spare_bytes < bytes {
         tracing::warn!(
             "{name} {why}, but {} has no room for a copy; only the overwritten blocks are kept there",
             paths::directory(&file).display()

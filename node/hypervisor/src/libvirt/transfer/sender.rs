@@ -12,7 +12,7 @@ use crate::{
     files::{
         access, at,
         channel::FileChannel,
- chunks::Source,
+        chunks::Source,
         copy::{self, CHUNK_BYTES, Step},
         status::stamp_of,
     },
@@ -108,9 +108,12 @@ pub(crate) fn serve(
                 host.estimates.count_down(manifest.vm, bytes);
             }
         };
-        let copy = |from: &dyn Source| copy::send(channel, from, *size, first_chunk, pause_at, report);
+        let copy =
+            |from: &dyn Source| copy::send(channel, from, *size, first_chunk, pause_at, report);
         let (digest, is_unchanged) = match manifest.volume_of(&manifest.items[index]) {
-            Some(volume) => (copy(&volumes::open(&host.config.uri, &host.nbd_sockets(), volume, *size)?)?, true),
+            Some(volume) => {
+                (copy(&volumes::open(&host.config.uri, &host.nbd_sockets(), volume, *size)?)?, true)
+            }
             None => {
                 let file = access::open(resolved).map_err(at(resolved))?;
                 (copy(&file)?, stamp_of(&file.metadata()?) == *stamp)
@@ -143,7 +146,8 @@ pub(crate) fn serve(
             Request::Verify(index, theirs) => {
                 let Local { resolved, allocated, .. } = local(index)?;
                 let own = loop {
-                    match volumes::digest(host, manifest, &manifest.items[index], CHECKSUM_WITHIN)? {
+                    match volumes::digest(host, manifest, &manifest.items[index], CHECKSUM_WITHIN)?
+                    {
                         Some(digest) => break digest,
                         None => transfer.check()?,
                     }

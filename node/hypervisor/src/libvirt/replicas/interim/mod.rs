@@ -150,9 +150,8 @@ fn in_order(point: &Point) -> Vec<&Held> {
 /// Changes are stored twice for a moment, and the migration itself writes the same blocks. Migrations go first.
 fn check_room(host: &Host, replica: &Path, bytes: u64) -> io::Result<()> {
     let space = LocalFiles.space(replica)?;
-    let needed =
-        3 * bytes + host.reserved(storage::NO_VM, space.filesystem) + target::reserve(space);
-    match space.free_bytes >= needed {
+    let needed = 3 * bytes + host.reserved(storage::NO_VM, space.filesystem);
+    match space.spare_bytes() >= needed {
         true => Ok(()),
         false => Err(target::no_space(replica, "for a recovery point beside the migration")),
     }
