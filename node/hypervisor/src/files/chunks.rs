@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap, fs::File, io, ops::Range, os::unix::fs::FileExt};
 
-use lifeboat_replica::{disks::Disk, ranges::between};
+use lifeboat_replica::ranges::between;
 use rustix::{
     fs::{SeekFrom, seek},
     io::Errno,

@@ -108,6 +108,11 @@ impl Nbd {
         Ok(nbd)
     }
 
+    /// How long each later answer may take. After a timeout, the connection is of no further use.
+    pub(crate) fn set_patience(&self, patience: Duration) -> io::Result<()> {
+        self.stream.get_ref().set_read_timeout(Some(patience))
+    }
+
     pub(crate) fn size(&self) -> u64 {
         self.size
     }

@@ -11,6 +11,7 @@ use virt::connect::Connect;
 
 use super::{allowed::Allowed, ports};
 use crate::{
+    VmId,
     files::{export::Mode, nbd::Context},
     libvirt::{
         api::{failure::Failure, xml},
@@ -21,7 +22,9 @@ use crate::{
             placement::Action,
             pools::Pool,
             references,
+            residents::{Resident, Use},
             rewrite::Rewrite,
+            survey,
             ties::{Mark, Ties},
             volumes::{self, Volume},
         },
@@ -276,25 +279,53 @@ pub(super) fn decide(
             },
         ));
     }
-    let checked = check(host, connection, volume, item.virtual_size().unwrap_or(0));
+    let checked = check(host, connection, manifest.vm, volume, item.virtual_size().unwrap_or(0));
     Some(checked.map_or(Action::Restore(Box::new(volume.clone())), |finding| {
         findings.push(finding);
         Action::Blocked
     }))
 }
 
-/// A blocker unless a volume can take a disk of this size.
+/// The name of another VM of this host that has a volume anywhere in its chains.
+fn other_user(
+    host: &Host,
+    connection: &Connect,
+    vm: VmId,
+    volume: &Volume,
+) -> Result<Option<String>, Failure> {
+    let residents =
+        Resident::all_but(vm, connection, &host.config.run_directory, &Pool::all(connection)?)?;
+    let path = Opener::new(connection, volume)?.path;
+    let own = path.map(|it| survey::examine(&it, false)).transpose()?;
+    let is_it = |it: &Use| match &own {
+        Some(own) => it.path == own.resolved || it.identity.as_ref() == Some(&own.identity),
+        None => volume.has_address(&it.path.to_string_lossy()),
+    };
+    Ok(residents.into_iter().flat_map(Resident::uses).find(is_it).map(|it| it.vm_name))
+}
+
+/// A blocker unless a volume can take a VM's disk of this size.
 pub(crate) fn check(
     host: &Host,
     connection: &Connect,
+    vm: VmId,
     volume: &Volume,
     size: u64,
 ) -> Option<Finding> {
     let open =
         |it: Opener| Ok(it.open(&host.nbd_sockets(), Mode::Read(Context::Zeros))?.nbd.size());
-    match Opener::new(connection, volume).and_then(open) {
-        Ok(own) if own == size => None,
-        Ok(own) => Some(Finding::blocker(
+    let size_of = || Opener::new(connection, volume).and_then(open);
+    match other_user(host, connection, vm, volume).and_then(|user| Ok((user, size_of()?))) {
+        Ok((Some(user), _)) => Some(Finding::blocker(
+            "file-in-use",
+            format!(
+                "its disk {} would overwrite {}, which VM {user} uses",
+                volume.target, volume.name
+            ),
+            "detach the volume from that VM",
+        )),
+        Ok((None, own)) if own == size => None,
+        Ok((None, own)) => Some(Finding::blocker(
             "volume-mismatch",
             format!("its disk {} has {size} bytes, but {} has {own}", volume.target, volume.name),
             "enlarge the smaller of the two",

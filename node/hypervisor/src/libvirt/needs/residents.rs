@@ -11,6 +11,7 @@ use std::{
 use virt::{connect::Connect, domain::Domain, sys};
 
 use super::{
+    Backend,
     pools::Pool,
     references::{self, Reference},
     survey::Survey,
@@ -38,7 +39,7 @@ pub(crate) struct Resident {
 pub(crate) struct Use {
     pub(crate) vm: VmId,
     pub(crate) vm_name: String,
-    /// With all links followed. The file may be missing.
+    /// With all links followed. The file may be missing. A network disk has its name here.
     pub(crate) path: PathBuf,
     pub(crate) identity: Option<String>,
     pub(crate) writes: bool,
@@ -88,7 +89,10 @@ impl Resident {
         let uses = survey.items.iter().map(|item| Use {
             vm: self.vm,
             vm_name: self.name.clone(),
-            path: paths::resolve(item.path()).unwrap_or_else(|_| item.path().into()),
+            path: match item.backend {
+                Backend::Network { .. } => item.path().into(),
+                _ => paths::resolve(item.path()).unwrap_or_else(|_| item.path().into()),
+            },
             identity: item.local().map(|local| local.identity.clone()),
             writes: item.writable,
             unreadable: item.format == "qcow2"

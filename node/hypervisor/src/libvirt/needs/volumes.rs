@@ -85,6 +85,14 @@ impl Volume {
         })
     }
 
+    /// Whether a network disk of this name is the same. Any server of a Ceph cluster leads to all of its images.
+    pub(crate) fn has_address(&self, name: &str) -> bool {
+        fn image(name: &str) -> Option<&str> {
+            Some(name.strip_prefix("rbd://")?.split_once('/')?.1)
+        }
+        name == self.name || image(name).is_some_and(|it| Some(it) == image(&self.name))
+    }
+
     /// Whether this is its stand-in, in whichever directory.
     pub(crate) fn has_stand_in(&self, file: &Path) -> bool {
         file.file_name() == self.stand_in.file_name()

@@ -3,6 +3,7 @@
 use virt::connect::Connect;
 
 use crate::{
+    VmId,
     files::{
         export::{Export, Mode},
         nbd::Context,
@@ -33,11 +34,12 @@ fn pairs<'a>(
 pub(super) fn check(
     host: &Host,
     connection: &Connect,
+    vm: VmId,
     volumes: &[Volume],
     point: Option<&Point>,
 ) -> Vec<Finding> {
     let check = |(volume, held)| {
-        home::check(host, connection, volume, point?.item(held).ok()?.virtual_size()?)
+        home::check(host, connection, vm, volume, point?.item(held).ok()?.virtual_size()?)
     };
     pairs(volumes, point).filter_map(check).collect()
 }

@@ -27,6 +27,7 @@ pub(super) mod overlaid;
 pub(super) mod pause;
 mod promotion;
 pub(super) mod quota;
+mod readable;
 pub(super) mod reading;
 mod reception;
 pub(super) mod recovery;

@@ -11,7 +11,7 @@ use virt::{connect::Connect, domain::Domain};
 use super::{
     at_home, definitions,
     evidence::{self, CODE, Files},
-    layered, media, promotion, reading, replacement, seal, storage, unmerged, update,
+    layered, media, promotion, readable, reading, replacement, seal, storage, unmerged, update,
 };
 use crate::{
     Copy, VmId,
@@ -260,8 +260,12 @@ fn plan(
                 .or_else(|| files.check(item, &path)),
         );
     }
+    if findings.iter().all(|it| !it.blocks || locks.contains(it)) {
+        let definition = decision.rewrite.apply(described.text())?;
+        findings.extend(readable::check(host, connection, &described.manifest, &definition)?);
+    }
     evidence::check_volumes(&described.manifest, &host.settings().site, &mut findings);
-    findings.extend(at_home::check(host, connection, &decision.volumes, point));
+    findings.extend(at_home::check(host, connection, vm, &decision.volumes, point));
     findings.extend(files.lacking(kept.as_ref())?);
     findings.extend(ejected);
     let held = point.iter().flat_map(|it| it.disks.iter().chain(&it.state));
