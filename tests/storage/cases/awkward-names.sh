@@ -5,6 +5,7 @@
 lab_up A=a1 B=b1
 load_hooks
 # The last is as long in bytes as libvirt's own sockets allow. Its raw disk is tracked through a socket of Lifeboat's.
+# shellcheck disable=SC2016 # No shell may expand it.
 NAMES=('<R&D> "Bob'\''s"' '-rf $(x), a=b;*' 'データベースサーバーのバックアップ用の複製')
 DISKS=("$IMAGES/R&D, a=b.qcow2" "$IMAGES/-rf.qcow2" "$IMAGES/データ.raw")
 
@@ -12,7 +13,7 @@ replica_of() { lifeboat_at "$1" replicas --json | jq -ce --arg vm "$2" '.replica
 has_point() { replica_of "$@" | jq -e '.age_s != null'; }                                                      # AT VM
 advice() { # VM: the command with which `doctor` says to protect it
     { lifeboat doctor --json || true; } | jq -er --arg vm "$1" '.survival.vms[] | select(.name == $vm) | .site_loss |
-        tostring | fromjson | .. | strings | capture("`(?<it>lifeboat protect [^`]*)`").it'
+        .. | strings | capture("`(?<it>lifeboat protect [^`]*)`").it'
 }
 expect_writes() { # HOST BYTE
     local index
@@ -21,11 +22,18 @@ expect_writes() { # HOST BYTE
         guest_io "$1" "${NAMES[index]}" 0 "read -q -P $2 4M 1M"
     done
 }
+escaped() { jq -rn --arg text "$1" '$text | @html'; } # TEXT: for XML
 write_all() { for vm in "${NAMES[@]}"; do write_live "$1" "$vm" "$2"; done; } # HOST BYTE
 
 for index in "${!NAMES[@]}"; do
     image a1 "${DISKS[index]}"
-    boot a1 "${NAMES[index]}" --disk "path=\"${DISKS[index]}\""
+    virsh_at a1 define /dev/stdin <<XML
+<domain type='qemu'><name>$(escaped "${NAMES[index]}")</name><memory unit='MiB'>16</memory>
+<os><type arch='x86_64' machine='pc'>hvm</type></os><devices><controller type='usb' model='none'/>
+<disk type='file' device='disk'><driver type='${DISKS[index]##*.}'/><source file='$(escaped "${DISKS[index]}")'/>
+<target dev='vda' bus='virtio'/></disk></devices></domain>
+XML
+    virsh_at a1 start --domain "${NAMES[index]}"
 done
 start_lifeboat
 
@@ -58,7 +66,7 @@ write_all b1 3
 for vm in "${NAMES[@]}"; do
     eventually lifeboat_at b1 protect --wait -- "$vm"
 done
-lifeboat cancel
+lifeboat cancel "$(lifeboat report --json | jq -r .evacuation.id)"
 lose a1 b1
 recover_at a1 --from B
 expect_writes a1 3

@@ -40,7 +40,7 @@ define() { # HOST NAME [options of virt-install]
     virsh_at "$1" pool-refresh default
     # virt-install needs the system's Python.
     on "$1" env PATH="/usr/bin:$PATH" virt-install -q --connect qemu:///system --virt-type qemu --osinfo linux2022 \
-        --name="$2" --vcpus 1 --import --check all=off --print-xml "${defaults[@]}" "${@:3}" >"$WORK/domain.xml"
+        --name "$2" --vcpus 1 --import --check all=off --print-xml "${defaults[@]}" "${@:3}" >"$WORK/domain.xml"
     virsh_at "$1" define "$WORK/domain.xml"
 }
 

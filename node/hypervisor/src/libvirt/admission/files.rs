@@ -244,7 +244,7 @@ impl Destination<'_> {
             .iter()
             .filter(|user| user.writes)
             .map(|user| user.vm)
-            .chain(item.writable.then_some(self.manifest.vm));
+            .chain(item.is_own().then_some(self.manifest.vm));
         let related = writers.all(|writer| match origin {
             Some(Origin::CopyOf { source, .. }) => *source == theirs.stamp,
             Some(Origin::LeftBy(vm)) => *vm == writer,

@@ -52,7 +52,7 @@ pub(crate) fn check_offered(
     check_name(
         inspector,
         &path,
-        &Purpose::Image { format: item.format.clone(), writes: item.writable },
+        &Purpose::Image { format: item.format.clone(), writes: item.is_own() },
     )?;
     // Whichever of the two VMs came second would be refused, and that must show before either has moved.
     if let Some(other) =

@@ -160,8 +160,9 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
     let (mut ties, advice) = ties::of(host, &connection, &manifest, is_persistent)?;
     ties.may_lose_home_writes = policy.may_lose_home_writes;
     findings.extend(advice);
+    manifest.ties = Some(ties);
+    host.templates.apply(&host.records, &mut manifest);
     Ok(Manifest {
-        ties: Some(ties),
         protection: travelling(host, &manifest),
         findings,
         may_lose_snapshots: policy.may_lose_snapshots,
@@ -337,5 +338,6 @@ fn travelling(host: &Host, manifest: &Manifest) -> Option<Travelling> {
         untracked,
         is_last_copy,
         deleted,
+        templates: manifest.templates(),
     })
 }

@@ -15,6 +15,7 @@ pub(crate) mod page_sources;
 pub(super) mod policies;
 pub(super) mod started;
 pub(super) mod switches;
+mod templates;
 pub(super) mod ties;
 pub(super) mod volumes;
 mod waiting_boots;
@@ -59,6 +60,7 @@ pub(crate) struct Host {
     observed: homes::Observed,
     policies: policies::Policies,
     measured: volumes::Measured,
+    templates: templates::Templates,
     pub(crate) subscribers: Subscribers,
     /// The user that QEMU runs as.
     pub(crate) owner: Arc<owner::Known>,
@@ -85,6 +87,7 @@ impl Host {
             answers: Arc::default(),
             observed: homes::Observed::default(),
             policies: policies::Policies::default(),
+            templates: templates::Templates::default(),
             measured: volumes::Measured::default(),
             subscribers: Subscribers::default(),
             owner: Arc::default(),

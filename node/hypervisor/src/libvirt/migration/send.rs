@@ -250,7 +250,7 @@ impl Sent {
         for (index, snapshot) in self.snapshots.iter().enumerate() {
             save(format!("{vm}.snapshot-{index}.xml"), &snapshot.xml)?;
         }
-        let own = self.duplicated().filter(|(item, _)| item.writable && item.is_plain_file());
+        let own = self.duplicated().filter(|(item, _)| item.is_own() && item.is_plain_file());
         let departure = Departure {
             files: own.map(|(_, local)| local.resolved.clone()).collect(),
             detached_snapshots: if run.is_some() { self.snapshots.clone() } else { Vec::new() },

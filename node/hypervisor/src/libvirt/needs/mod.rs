@@ -138,6 +138,11 @@ impl Manifest {
         item.rest.as_ref().filter(|_| self.is_round() && !item.is_plain_file())
     }
 
+    /// The targets of the disks that are [templates](Item::is_template).
+    pub(crate) fn templates(&self) -> BTreeSet<String> {
+        self.items.iter().filter(|it| it.is_template).filter_map(|it| it.target.clone()).collect()
+    }
+
     /// Also removes the pools that only the other items are in.
     pub(crate) fn retain_items(&mut self, stays: impl Fn(&Item) -> bool) {
         let removed = Vec::from_iter(self.items.extract_if(.., |item| !stays(item)));
@@ -193,6 +198,9 @@ pub(crate) struct Item {
     pub(crate) target: Option<String>,
     pub(crate) format: String,
     pub(crate) writable: bool,
+    /// Whether it is the VM's own disk, but counts as read-only because it backs other VMs' images.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) is_template: bool,
     /// Whether the guest is writing to it now.
     pub(crate) changing: bool,
     /// Whether the definition expects other VMs to write to it too.
@@ -243,6 +251,11 @@ impl Item {
 
     pub(crate) fn path(&self) -> &Path {
         Path::new(&self.name)
+    }
+
+    /// Whether the VM writes to it when it runs.
+    pub(crate) fn is_own(&self) -> bool {
+        self.writable || self.is_template
     }
 
     /// Whether it is the medium of a CD-ROM drive.
@@ -398,6 +411,9 @@ pub(crate) struct Travelling {
     /// The disks of the last recovery point whose files the source no longer has.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) deleted: BTreeSet<String>,
+    /// As in [`Manifest::templates`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) templates: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -95,6 +95,7 @@ impl Survey {
                 overlay: None,
                 volume: None,
                 rest: None,
+                is_template: false,
                 name,
                 role: reference.role,
                 target: reference.target.clone(),

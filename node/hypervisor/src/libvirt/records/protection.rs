@@ -71,6 +71,9 @@ pub(crate) struct Protection {
     /// The temporary overlays that its definition cannot be relied on to name. Noted before they are created.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) overlays: Vec<Overlay>,
+    /// The targets of its disks that stay templates until it runs, even on a host without their clones.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) templates: BTreeSet<String>,
 }
 
 /// A QEMU process that a restart migration ends. Its bitmaps are trusted a little longer, for the last round.

@@ -56,7 +56,7 @@ pub(super) fn describe(
     };
     let policy =
         domain_xml::describe(&text).ok().and_then(|it| it.policy?.ok()).unwrap_or_default();
-    let mut written = manifest.items.iter().filter(|item| item.writable && item.role == Role::Disk);
+    let mut written = manifest.items.iter().filter(|item| item.is_own() && item.role == Role::Disk);
     let mut summary = Summary {
         vm: manifest.vm,
         name: manifest.name.clone(),

@@ -55,11 +55,12 @@ impl Files<'_> {
         let is_shared = |item: &Item| {
             item.declared == Some(Declared::Shared)
                 || self.held(item).is_none()
+                    && !item.is_template
                     && self.check(item, &mapping.path(item.path())).is_none()
         };
         let items = self.described.manifest.items.iter();
         !self.described.summary.is_pinned
-            && items.filter(|item| item.writable && item.role == Role::Disk).all(is_shared)
+            && items.filter(|item| item.is_own() && item.role == Role::Disk).all(is_shared)
     }
 
     /// A warning for each disk that the VM had, then or in its `latest` description, and will not boot with.

@@ -315,6 +315,7 @@ pub(crate) fn arrived(
             obsolete: protection.obsolete.clone(),
             bitmaps: protection.bitmaps.iter().chain(lineage).copied().collect(),
             frozen: protection.frozen,
+            templates: protection.templates.clone(),
             sequence: host.target(vm).last_sequence(),
             ..Protection::default()
         };

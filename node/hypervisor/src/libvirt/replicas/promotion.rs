@@ -226,6 +226,8 @@ fn finish(host: &Host, vm: VmId, domain: &Domain, replica: Replica) -> Result<()
         host.records.protections.change(vm, |record| {
             record.name = name;
             record.set_terms(Some(terms));
+            record.templates =
+                replica.point.iter().flat_map(|it| it.described.manifest.templates()).collect();
         })?;
     }
     storage::keep_points(host, vm, Some(domain));

@@ -159,6 +159,7 @@ impl Offer {
             untracked: Default::default(),
             is_last_copy: false,
             deleted: BTreeSet::new(),
+            templates: manifest.templates(),
         });
         Ok((Self { manifest, held, boots: described.summary.is_active }, described, written))
     }

@@ -116,6 +116,7 @@ impl Sender<'_> {
         }
         protections.change(manifest.vm, |record| {
             record.name.clone_from(&manifest.name);
+            record.templates = manifest.templates();
             record.verification.note(now_ms(), disks.iter().map(|it| &*it.name), &mut outcome);
             if let Some((commit, captured_at_ms)) = &point {
                 note_point(record, commit, *captured_at_ms, &disks, &outcome);
