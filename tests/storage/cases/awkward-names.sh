@@ -41,7 +41,7 @@ echo "== the suggested command protects each VM"
 for vm in "${NAMES[@]}"; do
     eventually advice "$vm"
     command=$(<"$WORK/polled")
-    eval "${command/--to SITE/--to B --every 1h}"
+    (cd "$WORK" && eval "${command/--to SITE/--to B --every 1h}")
     eventually has_point a1 "$vm"
 done
 

@@ -51,6 +51,14 @@ protect db
 replica_has_mark 2
 expect_nothing on b1 find "$IMAGES" -name '*.lifeboat-kept-*'
 
+echo "== removing the setting drops no replica"
+lifeboat config unset site.A.storage.evacuate
+eventually expect_no_output 'evacuate' lifeboat config show
+on a1 qemu-io -f raw -c 'write -q -P 4 8M 1M' "$VOLUME"
+protect db
+replica_has_mark 4
+share site.A.storage.evacuate=all a1 b1
+
 echo "== the volume is created again, blank and fully allocated"
 data=$(contents a1 "$VOLUME")
 lab kill a1 nbd KILL

@@ -3,6 +3,7 @@
 mod calendar;
 mod conformance;
 mod exchange;
+mod last_copy;
 mod live;
 mod passes;
 mod points;

@@ -91,7 +91,9 @@ impl Service {
                 json!(self.store_sent(from, move |host| kept.index(host, &index)).await?)
             }
             Request::Keep(definition) => {
-                if self.shares_storage(&definition).await {
+                if !self.has_foreign_volumes(&definition).await
+                    && self.shares_storage(&definition).await
+                {
                     self.stand_by(definition.summary.vm, &from).await;
                 }
                 json!(self.store_sent(from, move |host| kept.keep(host, &definition)).await?)

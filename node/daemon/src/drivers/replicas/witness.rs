@@ -59,6 +59,17 @@ impl Service {
             && self.driver().shares_storage(definition.clone()).await.unwrap_or(false)
     }
 
+    /// Whether a VM's volumes fail with another site than this host's. No boot there should wait for this host, even if it
+    /// can reach them.
+    pub(super) async fn has_foreign_volumes(&self, definition: &Definition) -> bool {
+        let Some(site) = definition.summary.site_of_volumes.clone() else { return false };
+        let is_foreign = move |node: &Node, _| {
+            let directory = node.directory();
+            directory.site_of(node.id()).is_some_and(|it| directory.site_name(it) != site)
+        };
+        self.decider.read(is_foreign).await
+    }
+
     pub(super) async fn declare_standby(&self) {
         let mut shared = BTreeMap::<String, (Instant, BTreeSet<VmId>)>::new();
         let kept = Arc::clone(&self.kept);
@@ -124,6 +135,9 @@ impl Service {
         });
         let mut vms = BTreeSet::new();
         for definition in definitions.await.unwrap_or_default() {
+            if self.has_foreign_volumes(&definition).await {
+                continue;
+            }
             let vm = definition.summary.vm;
             let is_shared = match self.driver().shares_storage(definition).await {
                 Ok(is_shared) => is_shared,

@@ -60,9 +60,12 @@ pub(super) fn of(
     ties.is_transient = !is_persistent || known.lent_definition.is_some();
 
     let storage = Storage::new(&settings, connection)?;
+    let is_protected =
+        host.records.protections.get(manifest.vm).is_some_and(|it| it.terms.is_some());
+    let replicated = if is_protected { &before.volumes[..] } else { &[] };
     for domain in &domains {
         for disk in domain.all("devices/disk") {
-            let volume = volume(manifest, disk, &storage);
+            let volume = volume(manifest, disk, &storage, replicated);
             let is_new = |new: &Volume| ties.volumes.iter().all(|it| it.target != new.target);
             ties.volumes.extend(volume.filter(is_new));
         }
@@ -148,8 +151,14 @@ fn is_shared(item: &Item) -> bool {
     }
 }
 
-/// A read-only file is copied as it is, and needs no stand-in.
-fn volume<'a>(manifest: &Manifest, disk: Node<'a, 'a>, storage: &Storage<'_>) -> Option<Volume> {
+/// A read-only file is copied as it is, and needs no stand-in. The volumes that are `replicated` stay volumes until they
+/// are declared to survive, so that removing a setting drops no replica.
+fn volume<'a>(
+    manifest: &Manifest,
+    disk: Node<'a, 'a>,
+    storage: &Storage<'_>,
+    replicated: &[Volume],
+) -> Option<Volume> {
     let reference = references::disk(disk, &manifest.pools)?;
     let depth = usize::from(wiring::own_image(disk) != disk);
     let name = survey::name_of(reference.address(depth)?);
@@ -157,7 +166,8 @@ fn volume<'a>(manifest: &Manifest, disk: Node<'a, 'a>, storage: &Storage<'_>) ->
     let chain = Vec::from_iter([top].into_iter().chain(manifest.backing_chain(top)));
     let writable = reference.is_writable();
     let is_plain_file = top.local().is_some() && !top.is_device();
-    (chain.iter().any(|it| storage.fails(it)) && (writable || !is_plain_file))
+    let stays = replicated.iter().any(|it| it.name == name) && !storage.survives(top);
+    ((stays || chain.iter().any(|it| storage.fails(it))) && (writable || !is_plain_file))
         .then(|| Volume::of(manifest.vm, disk, &chain, writable))?
 }
 
