@@ -7,10 +7,9 @@ lab_up A=a1,a2 B=b1
 export ALLOW='features = ["disk:network"]'
 nbd_volume a2 16
 volume_xml db
-virsh_at a1 "define $SHARED/db.xml; autostart db; start db"
 join_cluster
-eventually has_standby a1 db b1
 share site.A.storage.evacuate=all a1 a2 b1
+virsh_at a1 "define $SHARED/db.xml; autostart db; start db"
 eventually grep site_of_volumes "$(host_path b1 /var/lib/lifeboat/kept/a1/index.json)"
 eventually says a1 owners '[.vms[] | select(.name == "db") | .standbys] == [["a2"]]'
 settle

@@ -41,6 +41,7 @@ fn expect_kept(vm: &Vm, expected: &[&Image]) {
     let (storage, replica) = (&vm.host.storage, vm.target().replica());
     let mut files = storage.list(names::directory(&replica.point.unwrap().disks[0].path)).unwrap();
     files.retain(|it| it.to_string_lossy().contains(".lifeboat-kept-"));
+    files.sort_by_key(|it| (it.as_os_str().len(), it.clone()));
     assert_eq!(files.len(), expected.len(), "{files:?}");
     for (file, image) in files.iter().zip(expected) {
         let kept = storage.view(&[Layer::qcow2(file)], 0..SIZE).unwrap();
