@@ -11,6 +11,7 @@
 //! - Every call ends within its own deadline; none blocks the runtime.
 
 mod compat;
+mod device_state;
 mod error;
 #[cfg(feature = "libvirt")]
 mod files;

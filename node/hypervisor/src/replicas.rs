@@ -15,6 +15,7 @@ use lifeboat_replica::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use crate::device_state::DeviceState;
 use crate::{
     HypervisorError, VmId,
     guests::Service,
@@ -193,6 +194,12 @@ pub struct Definition {
     /// In a recovery: whether the VM's latest recovery point is newer than this.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub predates_point: bool,
+    /// In a recovery on shared storage: the host whose replica has the VM's device state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_from: Option<String>,
+    /// What the recovering host has fetched from there. It is neither stored nor passed on.
+    #[serde(skip)]
+    pub device_state: Vec<DeviceState>,
 }
 
 /// The part of a [`Definition`] that holds no secret.
@@ -474,6 +481,15 @@ pub trait Standby: Send + Sync {
     /// False for a pinned VM.
     async fn shares_storage(&self, _kept: Definition) -> Result<bool, HypervisorError> {
         Ok(false)
+    }
+
+    /// The device state of a replica's recovery point, with its contents or only its names.
+    async fn device_state(
+        &self,
+        _vm: VmId,
+        _has_contents: bool,
+    ) -> Result<Vec<DeviceState>, HypervisorError> {
+        Ok(Vec::new())
     }
 
     /// The files and devices that a VM writes to, without its network disks. With a `definition`, it does not ask the

@@ -23,5 +23,5 @@ await_cluster
 lose b1 a1
 lab kill a2 lifeboat KILL
 eventually misses b1 a2
-expect_refusal not-held lifeboat_at b1 recover --from a1 --to b1 --source-is-off
+expect_refusal not-held lifeboat_at b1 recover --from a1 --to b1 --source-is-off --without a2
 expect_starts b1 db 0

@@ -38,6 +38,7 @@ impl From<&Request> for Need {
             | R::DeleteReplica { vm, .. }
             | R::NoteTest { vm, .. }
             | R::ForgetTest { vm }
+            | R::DeviceState { vm, .. }
             | R::Relay { vm, .. } => Self::Part(*vm),
             // The operator has given the key when the VM opted in.
             R::TakeOverUnattended { order, .. } => Self::Part(convert::hypervisor_id(order.vm)),

@@ -164,7 +164,14 @@ fn describe(described: Description) -> Option<Definition> {
         site_of_volumes: None,
         site_of_replica: None,
     };
-    Some(Definition { summary, text, details: serde_json::Value::Null, predates_point: false })
+    Some(Definition {
+        summary,
+        text,
+        details: serde_json::Value::Null,
+        predates_point: false,
+        state_from: None,
+        device_state: Vec::new(),
+    })
 }
 
 fn read(kept: &Definition) -> Result<protocol::Definition, HypervisorError> {

@@ -216,6 +216,14 @@ impl Standby for LibvirtHypervisor {
         self.replication.shares_storage(kept).await
     }
 
+    async fn device_state(
+        &self,
+        vm: VmId,
+        has_contents: bool,
+    ) -> Result<Vec<crate::replicas::DeviceState>, HypervisorError> {
+        self.replication.device_state(vm, has_contents).await
+    }
+
     async fn local_disks(
         &self,
         vm: VmId,

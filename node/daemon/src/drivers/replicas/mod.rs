@@ -5,6 +5,7 @@
 pub(crate) mod boots;
 mod comparison;
 mod confirmations;
+mod device_state;
 mod export;
 mod fencing;
 mod files;

@@ -85,6 +85,11 @@ pub(crate) enum Request {
         vm: VmId,
         id: u64,
     },
+    /// The firmware variables and TPM state of a replica, or only their names.
+    DeviceState {
+        vm: VmId,
+        has_contents: bool,
+    },
     Points(Box<points::Request>),
     /// Response: a [`boots::Boot`](super::boots::Boot) by VM.
     Boots,

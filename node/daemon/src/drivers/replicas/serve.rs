@@ -103,16 +103,19 @@ impl Service {
                 json!(files::blocking(move || kept.fetch(&host, vm)).await?)
             }
             Request::CheckRecovery { vm, kept } => {
-                json!(self.driver().check_recovery(vm, kept.map(|it| *it)).await?)
+                let kept = self.with_device_state(client, kept, false).await?;
+                json!(self.driver().check_recovery(vm, kept).await?)
             }
             Request::TakeOver { order, kept } => {
-                json!(self.take_over(order, kept.map(|it| *it), None).await?)
+                let kept = self.with_device_state(client, kept, true).await?;
+                json!(self.take_over(order, kept, None).await?)
             }
             Request::TakeOverAt { order, kept, at_ms } => {
                 json!(self.take_over(order, kept.map(|it| *it), Some(at_ms)).await?)
             }
             Request::TakeOverUnattended { order, kept } => {
-                json!(self.take_over_unattended(order, kept.map(|it| *it)).await?)
+                let kept = self.with_device_state(client, kept, true).await?;
+                json!(self.take_over_unattended(order, kept).await?)
             }
             Request::Fence { host } => {
                 json!(self.failover.fence(&from, &host).await.map_err(RequestError::failed)?)
@@ -134,6 +137,9 @@ impl Service {
             Request::Describe { vm } => json!(self.driver().definition(vm).await?),
             Request::LastWrites { vm } => json!(self.last_writes(vm).await?),
             Request::Contents { vm, id } => json!(self.contents(vm, id).await?),
+            Request::DeviceState { vm, has_contents } => {
+                json!(self.device_state(&from, vm, has_contents).await?)
+            }
             Request::Boots => json!(self.boots.all()),
             Request::FailedRestarts { evacuation } => {
                 let list = move |node: &lifeboat_protocol::Node, _| {

@@ -204,7 +204,14 @@ impl Described {
     pub(crate) fn into_definition(mut self) -> Result<Definition, Failure> {
         let text = self.manifest.persistent_xml.take().unwrap_or_default();
         let details = serde_json::to_value(&self).map_err(std::io::Error::from)?;
-        Ok(Definition { summary: self.summary, text, details, predates_point: false })
+        Ok(Definition {
+            summary: self.summary,
+            text,
+            details,
+            predates_point: false,
+            state_from: None,
+            device_state: Vec::new(),
+        })
     }
 
     pub(crate) fn from_definition(definition: Definition) -> Result<Self, Failure> {

@@ -35,6 +35,7 @@ use crate::{
 };
 
 pub(super) const CODE: &str = "recovery-failed";
+pub(super) const STATE_LOST: &str = "state-lost";
 /// Where libvirt writes when it defines and starts a VM.
 const LIBVIRT_DIRECTORIES: [&str; 3] =
     ["/etc/libvirt/qemu", "/var/lib/libvirt/qemu", "/var/log/libvirt"];
@@ -212,7 +213,7 @@ impl Files<'_> {
             }
             (None, Some(own)) if self.is_same(item, theirs, &own) => None,
             (None, own) if item.role == Role::DeviceState => Some(Finding::warning(
-                "state-lost",
+                STATE_LOST,
                 format!(
                     "its NVRAM or TPM state {} is {}",
                     item.name,

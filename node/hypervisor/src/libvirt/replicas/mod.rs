@@ -13,6 +13,7 @@ mod capture;
 pub(super) mod captured;
 mod cold_start;
 pub(super) mod definitions;
+mod device_state;
 mod evidence;
 pub(super) mod handover;
 mod idle;

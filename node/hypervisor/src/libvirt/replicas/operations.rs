@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 use virt::connect::Connect;
 
 use super::{
-    Replication, definitions, idle, local_disks, media, merge, promotion, recovery, retirement,
-    round, seal, start, storage, tracking, update, upkeep,
+    Replication, definitions, device_state, idle, local_disks, media, merge, promotion, recovery,
+    retirement, round, seal, start, storage, tracking, update, upkeep,
 };
 use crate::{
     HypervisorError, RunState, VmId,
@@ -39,7 +39,7 @@ use crate::{
     },
     points::Barrier,
     preflight::Finding,
-    replicas::{Current, Definition, Prospect, Protected, Replica, Round, Terms},
+    replicas::{Current, Definition, DeviceState, Prospect, Protected, Replica, Round, Terms},
 };
 
 const WINDS_DOWN_WITHIN: Duration = Duration::from_secs(5);
@@ -406,6 +406,15 @@ impl Replication {
             recovery::shares_storage(&replication.host, connection, kept)
         };
         self.host.client.on_storage_once(self, vm, "look for a VM's shared disks", work).await
+    }
+
+    pub(crate) async fn device_state(
+        &self,
+        vm: VmId,
+        has_contents: bool,
+    ) -> Result<Vec<DeviceState>, HypervisorError> {
+        let work = move |host: &Arc<Host>, _: &Connect| device_state::read(host, vm, has_contents);
+        self.host.client.on_storage(&self.host, "read a replica's device state", work).await
     }
 
     pub(crate) async fn stop(self: &Arc<Self>, vm: VmId) -> Result<(), HypervisorError> {

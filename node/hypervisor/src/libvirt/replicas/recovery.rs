@@ -10,7 +10,8 @@ use virt::{connect::Connect, domain::Domain};
 
 use super::{
     at_home, definitions,
-    evidence::{self, CODE, Files},
+    device_state::Offered,
+    evidence::{self, CODE, Files, STATE_LOST},
     layered, media, promotion, readable, reading, replacement, seal, storage, unmerged, update,
 };
 use crate::{
@@ -47,6 +48,7 @@ struct Plan {
     described: Described,
     replica: Replica,
     machine: Recovered,
+    device_state: Vec<Offered>,
     prospect: Prospect,
 }
 
@@ -181,6 +183,7 @@ fn plan(
     let point = replica.point.as_ref();
     let with_disks = point.filter(|point| !point.disks.is_empty());
     let is_point_newer = kept.as_ref().is_some_and(|it| it.predates_point);
+    let offers = kept.as_ref().map(|it| it.device_state.clone()).unwrap_or_default();
     let mut kept = kept.map(Described::from_definition).transpose()?;
     if let Some(kept) =
         kept.as_mut().filter(|_| with_disks.is_some_and(|it| it.described.manifest.is_on_files()))
@@ -243,7 +246,8 @@ fn plan(
     findings.extend(storage::check_unused(&replica, &uses));
 
     let files = Files { described: &described, replica: &replica, arrival: arrival.as_ref() };
-    let mut locks = Vec::new();
+    let (mut locks, mut device_state) = (Vec::new(), Vec::new());
+    let definition = decision.rewrite.apply(described.text())?;
     for item in &described.manifest.items {
         let named = if files.held(item).is_some() { item.file_path() } else { item.path().into() };
         let path = decision.rewrite.mapping.path(&named);
@@ -255,13 +259,16 @@ fn plan(
             locks.push(lock.clone());
             findings.push(lock);
         }
-        findings.extend(
-            used.or_else(|| files.check_overlays(item, &path, &former))
-                .or_else(|| files.check(item, &path)),
-        );
+        let found = used
+            .or_else(|| files.check_overlays(item, &path, &former))
+            .or_else(|| files.check(item, &path));
+        let is_lost = found.as_ref().is_some_and(|it| it.code == STATE_LOST);
+        match is_lost.then(|| Offered::find(&offers, &definition, item, &path)).flatten() {
+            Some(offered) => device_state.push(offered),
+            None => findings.extend(found),
+        }
     }
     if findings.iter().all(|it| !it.blocks || locks.contains(it)) {
-        let definition = decision.rewrite.apply(described.text())?;
         findings.extend(readable::check(host, connection, &described.manifest, &definition)?);
     }
     evidence::check_volumes(&described.manifest, &host.settings().site, &mut findings);
@@ -289,7 +296,7 @@ fn plan(
         together: replica.source.iter().flat_map(|it| it.together.clone()).collect(),
         locks,
     };
-    Ok(Plan { described, replica, machine, prospect })
+    Ok(Plan { described, replica, machine, device_state, prospect })
 }
 
 pub(super) fn recover(
@@ -356,6 +363,8 @@ pub(super) fn recover(
     let _alone = host.records.admit_alone();
     let plan = plan(host, connection, vm, kept, basis)?;
     Failure::unless_clear(plan.prospect.findings.clone())?;
+    plan.machine.admitted()?;
+    plan.device_state.iter().try_for_each(|it| it.install(qemu))?;
     let defined =
         promotion::begin(host, vm, None, qemu).and_then(|()| define(host, &plan, connection, None));
     // Without an answer from libvirt, the VM may be defined all the same.

@@ -109,6 +109,11 @@ impl<'a> Recovery<'a> {
                 let mut replicas = self.reports.values().flat_map(|it| &it.replicas);
                 definition.predates_point = replicas
                     .any(|it| it.vm == vm.id && it.age_ms.is_some_and(|age| age < kept.age_ms));
+                let holders = self.reports.iter().filter_map(|(host, report)| {
+                    Some((report.replicas.iter().find(|it| it.vm == vm.id)?.age_ms?, host))
+                });
+                let newest = holders.min().filter(|_| definition.summary.may_be_shared);
+                definition.state_from = newest.map(|(_, host)| host.clone());
                 Some(definition)
             }
             None => None,
