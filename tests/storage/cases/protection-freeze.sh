@@ -1,5 +1,6 @@
 #!/bin/bash
-# A guest's freeze hook hangs. Its round completes, it migrates, and its destination thaws it.
+# A daemon that is stopped during a slow freeze thaws the guest first. Then the guest's freeze hook hangs. Its round completes,
+# it migrates, and its destination thaws it.
 . "$(dirname "$0")/../lib/case.sh"
 guest=${AGENT_GUEST:-/var/cache/lifeboat-lab/agent}
 "$(dirname "$0")/../../lab/install-agent-guest" "$guest"
@@ -18,11 +19,24 @@ protect db
 expect_json protect '.replicas[0].quiesced == false'
 lifeboat policy db --reset quiesce
 
-pid=$(virsh_at a1 qemu-agent-command db '{"execute":"guest-exec","arguments":{"path":"/bin/sed","arg":["-i","s/sleep 2/sleep 60/","/hook"]}}' | jq -e .return.pid)
-has_exited() {
-    virsh_at a1 qemu-agent-command db "{\"execute\":\"guest-exec-status\",\"arguments\":{\"pid\":$pid}}" | jq -e .return.exited
+has_exited() { # PID
+    virsh_at a1 qemu-agent-command db "{\"execute\":\"guest-exec-status\",\"arguments\":{\"pid\":$1}}" | jq -e .return.exited
 }
-eventually has_exited
+let_hook_take() { # SECONDS
+    local edit='{"execute":"guest-exec","arguments":{"path":"/bin/sed","arg":["-i","s/sleep [0-9]*/sleep '$1'/","/hook"]}}'
+    eventually has_exited "$(virsh_at a1 qemu-agent-command db "$edit" | jq -e .return.pid)"
+}
+
+let_hook_take 12
+lifeboat protect db
+eventually grep '"frozen": *true' "$(host_path a1 "/var/lib/lifeboat/protected/$(virsh_at a1 domuuid db).json")"
+stop_daemon a1
+expect_output thawed virsh_at a1 qemu-agent-command db --timeout 60 '{"execute":"guest-fsfreeze-status"}'
+start_daemon a1
+eventually is_ready a1
+eventually is_current a1
+
+let_hook_take 60
 protect db
 expect_json protect '.replicas[0].quiesced == false'
 evacuate 0

@@ -75,7 +75,7 @@ fn thawing(vm: VmId) -> String {
 /// Open from a round's freeze to its thaw, and during a later thaw.
 pub(super) const FREEZE: &str = "freeze or thaw a guest";
 
-fn may_be_frozen(host: &Host, vm: VmId) -> bool {
+pub(super) fn may_be_frozen(host: &Host, vm: VmId) -> bool {
     host.records.protections.get(vm).is_some_and(|record| record.frozen)
 }
 
