@@ -16,7 +16,7 @@ virsh_at a1 define "$SHARED/db.xml"
 join_cluster
 share site.A.storage.evacuate=all a1 b1
 
-served_mib() { on a1 awk '/^rchar/ { print int($2 / 1048576) }' "/proc/$(<"$(host_path a1 /spawn/nbd.pid)")/io"; }
+served_mib() { on a1 cat "/proc/$(<"$(host_path a1 /spawn/nbd.pid)")/io" | awk '/^rchar/ { print int($2 / 1048576) }'; }
 # Lets a number of intervals pass, in each of which the replica's host has learnt that its point is current.
 await_intervals() { # COUNT
     eventually replica_says db "any(.age_s != null and .age_s < 5) and now > $((EPOCHSECONDS + 5 * $1))"
