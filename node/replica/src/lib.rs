@@ -11,6 +11,7 @@
 
 pub mod blocks;
 pub mod calendar;
+mod compat;
 pub mod disks;
 pub mod live;
 pub mod memory;

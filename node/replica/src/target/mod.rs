@@ -41,6 +41,7 @@ pub use self::{
     room::{Intake, exclusive_bytes, no_space},
     select::{Listed, Selected},
 };
+pub use crate::compat::reserve;
 use crate::{
     retention::Retention,
     storage::{Files, Images},
