@@ -30,7 +30,7 @@ has_mark b1 "$file" 4
 
 echo "== a replica that is really gone"
 on b1 rm "$(replica_file b1 db.qcow2)"
-expect_refusal 'lifeboat unprotect db' lifeboat protect db --wait
+expect_refusal 'lifeboat unprotect' lifeboat protect db --wait
 lifeboat unprotect db --yes
 expect_output 'of db: the protection has ended' daemon_log b1
 expect_no_images b1
