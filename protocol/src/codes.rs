@@ -270,6 +270,8 @@ catalogue! {
     FenceFailed = "fence-failed",
     /// The daemon or the lease guard has crashed recently, and was restarted.
     ProcessCrashed = "process-crashed",
+    /// A replication round has needed a libvirt job for so long that other work on the VM may have failed.
+    ReplicationJobLong = "replication-job-long",
 }
 
 impl Code {

@@ -37,6 +37,8 @@ pub(crate) struct Host {
     journal_failed: Option<String>,
     carrier_failed: Option<String>,
     is_stopping: bool,
+    /// Whether the host shuts down, or its daemon stops.
+    is_closed: bool,
 }
 
 impl Host {
@@ -54,6 +56,7 @@ impl Host {
             journal_failed: None,
             carrier_failed: None,
             is_stopping: false,
+            is_closed: false,
         }
     }
 
@@ -167,7 +170,16 @@ impl Host {
 
     /// The daemon has been asked to stop.
     pub(crate) fn stop(&mut self) {
-        self.is_stopping = true;
+        (self.is_stopping, self.is_closed) = (true, true);
+    }
+
+    /// No migration from or to this host begins any more.
+    pub(crate) fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed
     }
 
     /// What keeps migrations from starting here, apart from the hypervisor, and why.
@@ -206,7 +218,7 @@ impl Host {
             nic_received: self.sample.nic_received,
             nic_speed: self.sample.nic_speed,
             hypervisor_up: self.hypervisor_down.is_none(),
-            takes_arrivals: !covered && !self.is_stopping && able,
+            takes_arrivals: !covered && !self.is_closed && able,
             hindrance,
         }
     }

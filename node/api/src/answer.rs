@@ -96,6 +96,7 @@ answers! {
     Operation(operations::OperationReport),
 
     Owners(owners::Owners),
+    Prepared(owners::Prepared),
     Failovers(crate::failover::Failovers),
     VmNames(Vec<owners::VmName>),
     Permit(owners::Permit),

@@ -177,7 +177,9 @@ impl StandbyRequest {
             | Self::Operations(
                 OperationRequest::Operations {} | OperationRequest::Operation { .. },
             ) => Access::Query,
-            Self::Owners(OwnerRequest::Permit { .. }) => Access::Hook,
+            Self::Owners(OwnerRequest::Permit { .. } | OwnerRequest::HostShutdown {}) => {
+                Access::Hook
+            }
             Self::Owners(OwnerRequest::CheckUnfence { .. }) => Access::Check { needs_key: false },
             Self::Owners(OwnerRequest::CheckResolve { .. }) => Access::Check { needs_key: true },
             Self::Owners(OwnerRequest::Resolve { .. })

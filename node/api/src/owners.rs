@@ -29,7 +29,13 @@ pub enum OwnerRequest {
     Permit { vm: String, incoming: bool, definition: String },
     /// Answer: a [`VmName`] for each VM that a reachable host knows of.
     Names {},
+    /// From systemd, which is about to stop the guests. Answer: [`Prepared`].
+    HostShutdown {},
 }
+
+/// The guests may be stopped now.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Prepared {}
 
 /// What libvirt and its manager call a VM.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -207,6 +207,12 @@ pub struct ReplicaInfo {
     /// What would be different in a recovery, and why.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Whether its host has shut down in order, and the recovery point has all that the guest wrote.
+    #[serde(default, rename = "final", skip_serializing_if = "std::ops::Not::not")]
+    pub is_final: bool,
+    /// The duration of a backup job of the last day that has held up other work on the VM for over 10 s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub long_job_s: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

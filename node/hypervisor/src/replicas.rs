@@ -406,6 +406,15 @@ pub trait Standby: Send + Sync {
     /// Source: returns once interrupted rounds have cleaned up, or after a few seconds.
     async fn wind_down(&self);
 
+    /// Sets whether a VM counts as running in its definitions and recovery points, because only its host's shutdown has
+    /// stopped it.
+    fn set_interrupted(&self, _vm: VmId, _is_interrupted: bool) {}
+
+    /// Whether a manager, such as OpenStack Nova, has defined the VM.
+    async fn is_managed(&self, _vm: VmId) -> Result<bool, HypervisorError> {
+        Ok(false)
+    }
+
     /// Destination: takes part in one round.
     async fn receive(&self, vm: VmId, stream: UnixStream) -> Result<(), HypervisorError>;
 

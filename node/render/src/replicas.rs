@@ -200,6 +200,7 @@ pub fn replica_table<'a>(all: impl IntoIterator<Item = &'a ReplicaInfo>) -> Stri
     for one in all {
         let (remark, mood) = match (one.overdue, &one.problem, one.state) {
             _ if one.source_missing => (", VM or disk gone", Mood::Warning),
+            _ if one.is_final => (", final", Mood::Plain),
             (true, ..) => (", overdue", Mood::Bad),
             (_, Some(_), _) => (", failing", Mood::Warning),
             (.., ReplicaState::Detached) => ("", Mood::Warning),

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use crate::{
-    round::{Outcome, SLICE, Task, Totals},
+    round::{Outcome, READS_FOR, SLICE, Task, Totals},
     verification::Verification,
 };
 
@@ -24,6 +24,10 @@ const VERIFICATION_RATE: u64 = 16 << 20;
 const VERIFICATION_DUTY: u32 = 20;
 /// After so many rounds that lose a disk's changes, a comparison that pauses would never end.
 const MOST_LOSSES: u32 = 2;
+/// An administrator should wait no longer for a capture.
+const LONG_CAPTURE_MS: u64 = 10_000;
+/// How long a longer one is reported.
+const REPORTED_FOR_MS: u64 = 24 * 3_600_000;
 /// More than a VM has disks.
 const MOST_BACKLOGS: usize = 256;
 /// The time left follows the rate of between one and two such periods.
@@ -51,7 +55,7 @@ impl<'a> Facts<'a> {
 
     /// How long one round may verify in the background. That delays its recovery point.
     fn verifies_for(&self) -> Duration {
-        SLICE.min(self.every / 2)
+        READS_FOR.min(self.every / 2)
     }
 }
 
@@ -105,6 +109,8 @@ pub struct Session {
     verified_at_ms: Option<u64>,
     /// Two earlier times, each with the bytes that were left then.
     samples: Option<[(u64, u64); 2]>,
+    /// When the last long capture ended, and its duration.
+    long_capture: Option<(u64, u64)>,
 }
 
 impl Session {
@@ -270,6 +276,9 @@ impl Session {
             self.has_failed_to_verify |= outcome.is_none();
         }
         let Some(outcome) = outcome else { return };
+        if outcome.capture_ms > LONG_CAPTURE_MS {
+            self.long_capture = Some((now_ms, outcome.capture_ms));
+        }
         self.has_failed_to_verify &= !outcome.is_point;
         self.losses = if outcome.has_lost_changes { self.losses.saturating_add(1) } else { 0 };
         self.due_since_ms = None;
@@ -285,6 +294,12 @@ impl Session {
                 self.frozen_in_period = Some(ticket.began_ms / FREEZE_PERIOD_MS);
             }
         }
+    }
+
+    /// The duration of a recent capture that has held up an administrator's work for too long.
+    pub fn long_capture(&self, now_ms: u64) -> Option<Duration> {
+        let recent = self.long_capture.filter(|(at, _)| now_ms.abs_diff(*at) < REPORTED_FOR_MS);
+        recent.map(|(_, duration_ms)| Duration::from_millis(duration_ms))
     }
 
     /// So much data is left until the next recovery point.

@@ -4,6 +4,7 @@
 //! differs is a panic. An error comes only from a [`Storage`](crate::memory::Storage) that is full or has lost power.
 
 use std::{
+    cell::Cell,
     collections::{BTreeMap, BTreeSet, VecDeque},
     io,
     ops::Range,
@@ -13,13 +14,13 @@ use std::{
 
 use crate::{
     blocks::{Ledger, OPEN_BATCHES},
-    disks::Disk as _,
+    disks::{self, Disk as _},
     memory::{Captured, GuestDisk, Host, Image, Plain, Shape},
     names,
     position::{Checkpoints, Lineage, Position},
-    ranges::{length, union},
+    ranges::{between, length, union, within},
     retention::Retention,
-    round::{Batch, Outcome, Round, Start, Task},
+    round::{Batch, BufferedDisk, Outcome, Round, Start, Task},
     storage::{Files, Layer},
     target::{Held, Incoming, Leg, Next, Point, Preparer, Reception, ReplicaHost, Target},
     verification::Verification,
@@ -60,6 +61,8 @@ pub struct Vm {
     pub read_bytes: u64,
     /// The data that has been read since a position was last stored.
     pub unstored_bytes: u64,
+    /// The most that a round can buffer at the source. `None` is no limit.
+    pub buffer_bytes: Option<u64>,
     captures: Lineage,
     /// The disks of each capture that may have become a point, by its sequence number.
     expected: BTreeMap<u64, Vec<Image>>,
@@ -77,6 +80,8 @@ pub struct Run {
     lineage: Lineage,
     round: Round,
     captured: Vec<Captured>,
+    /// How long the capture has lasted, and what was buffered of each disk. `None` while it lasts.
+    released: Option<(Duration, Vec<Vec<Range<u64>>>)>,
     /// Its disk, and the bytes that have differed.
     leg: Option<(usize, u64, Checkpoints)>,
     open: VecDeque<Batch>,
@@ -218,9 +223,16 @@ impl Vm {
             starts.push(start);
             captured.push(disk.guest.capture(Some(self.captures).filter(|_| disk.is_tracked)));
         }
-        let round = Round::begin(self.captures, task, &starts, &mut captured)?;
+        let mut round = Round::begin(self.captures, task, &starts, &mut captured)?;
+        let (bytes, most_bytes) = (Cell::new(0), self.buffer_bytes.unwrap_or(u64::MAX));
+        let buffered = |disk| Buffered { disk, ranges: Vec::new(), bytes: &bytes, most_bytes };
+        let mut disks = Vec::from_iter(captured.iter_mut().map(buffered));
+        let read_for = || Duration::from_secs_f64(bytes.get() as f64 / READ_RATE as f64);
+        let released = round
+            .read_ahead(&mut disks, read_for)?
+            .then(|| (read_for(), disks.into_iter().map(|it| union(it.ranges)).collect()));
         let (elapsed, lineage, open) = (Duration::ZERO, self.captures, VecDeque::new());
-        Ok(Run { elapsed, began_ms: now_ms, lineage, round, captured, leg: None, open })
+        Ok(Run { elapsed, began_ms: now_ms, lineage, round, captured, released, leg: None, open })
     }
 
     /// The bytes that the link must carry before the next [`Self::deliver`]. `None` once it is time to [`Self::finish`].
@@ -239,6 +251,12 @@ impl Vm {
             while run.open.len() < OPEN_BATCHES
                 && let Some(batch) = run.round.next_batch(run.elapsed, captured)?
             {
+                if let Some((_, buffered)) = &run.released {
+                    let is_buffered = |it: &Range<u64>| {
+                        between(&within(&buffered[index], it.clone()), it.clone()).is_empty()
+                    };
+                    assert!(batch.data.iter().all(is_buffered), "{batch:?} outlasts its capture");
+                }
                 self.read_bytes += length(&batch.data);
                 self.unstored_bytes += batch.reaches.map_or(0, |_| length(&batch.data));
                 run.open.push_back(batch);
@@ -310,6 +328,7 @@ impl Vm {
     /// Ends a round that has nothing more to send.
     pub fn finish(&mut self, run: Run) -> io::Result<Outcome> {
         let mut outcome = run.round.finish();
+        outcome.capture_ms = run.released.map_or(run.elapsed, |it| it.0).as_millis() as u64;
         self.host.now_ms.set(run.began_ms + run.elapsed.as_millis() as u64);
         self.written = None;
         if outcome.is_point {
@@ -401,6 +420,44 @@ impl Vm {
                 return Ok((outcome, elapsed));
             }
         }
+    }
+}
+
+/// Notes what a round buffers of one disk.
+struct Buffered<'a> {
+    disk: &'a mut Captured,
+    ranges: Vec<Range<u64>>,
+    /// Of all disks.
+    bytes: &'a Cell<u64>,
+    most_bytes: u64,
+}
+
+impl disks::Disk for Buffered<'_> {
+    fn size(&self) -> u64 {
+        self.disk.size()
+    }
+
+    fn zeros(&mut self, range: Range<u64>) -> io::Result<Vec<Range<u64>>> {
+        self.disk.zeros(range)
+    }
+
+    fn read(&mut self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.disk.read(offset, bytes)
+    }
+}
+
+impl BufferedDisk for Buffered<'_> {
+    fn buffer(&mut self, range: Range<u64>) -> io::Result<bool> {
+        let bytes = self.bytes.get() + range.end - range.start;
+        if bytes > self.most_bytes {
+            return Ok(false);
+        }
+        self.bytes.set(bytes);
+        match self.ranges.last_mut().filter(|it| it.end == range.start) {
+            Some(last) => last.end = range.end,
+            None => self.ranges.push(range),
+        }
+        Ok(true)
     }
 }
 

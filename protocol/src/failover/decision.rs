@@ -106,7 +106,8 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
 
     pub(super) fn is_lost(&self, now: Instant, host: NodeId) -> bool {
         !self.permits.is_up(now, host)
-            && now.since(self.permits.heard_at(now, host)) >= self.patience()
+            && now.since(self.permits.heard_at(now, host))
+                >= self.patience() + self.time_to_reboot(host)
     }
 
     /// The arbiter, if it has answered lately.
@@ -215,6 +216,7 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
         // Any of them may have got the VM unseen.
         let lost_at = self.silent(now).map(|host| self.lost_at(now, case, host)).max();
         let loss = lost_at.and_then(|it| intent.loss(it));
+        let loss = loss.map(|it| self.loss_after_shutdown(case.vm).unwrap_or(it));
         if let Some(loss) = loss.filter(|it| *it > case.choice.max_data_loss) {
             return Err(Obstacle::DataTooOld(loss));
         }

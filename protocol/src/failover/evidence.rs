@@ -3,6 +3,7 @@
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
+use super::Shutdown;
 use crate::{
     ids::{NodeId, VmId},
     leases::{Finding, Grantor, HOLD, HostFinding, Inquiry, Promise, surely},
@@ -45,6 +46,7 @@ struct Fenced {
 #[derive(Debug, Clone, Default, Hash)]
 pub(crate) struct State {
     pub(crate) grantor: Grantor,
+    pub(crate) shutdowns: BTreeMap<NodeId, Shutdown>,
     intents: BTreeMap<VmId, Intent>,
     asked: Option<Asked>,
     /// With the time of the answer.

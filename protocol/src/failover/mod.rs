@@ -9,12 +9,16 @@
 mod decision;
 mod evidence;
 mod requests;
+mod shutdowns;
 mod texts;
 
 use core::ops::Deref;
 
-pub use self::decision::{Evidence, Obstacle, Stage, View};
 pub(crate) use self::evidence::State;
+pub use self::{
+    decision::{Evidence, Obstacle, Stage, View},
+    shutdowns::Shutdown,
+};
 use crate::{
     leases::{Own, Settings},
     local::Local,

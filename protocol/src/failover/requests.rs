@@ -68,6 +68,7 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
     pub(crate) fn hosts_to_fence(&self, now: Instant) -> BTreeMap<NodeId, Vec<NodeId>> {
         let is_due = |host: &NodeId| {
             now.since(self.permits.heard_at(now, *host)) >= self.fencing_delay(now)
+                && self.is_lost(now, *host)
                 && self.neighbours(now, *host).next().is_some()
         };
         let mut all = BTreeSet::new();

@@ -51,7 +51,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             let by = self.requests.evacuations().draining(self.local.me, self.local.site).next();
             let by = by.map(|known| Blocker::DrainedByEvacuation { id: known.record.id });
             Some(by.unwrap_or(Blocker::Drained).text())
-        } else if self.host.is_stopping() {
+        } else if self.host.is_closed() {
             Some(Refusal::DaemonStopping.into())
         } else {
             None

@@ -241,7 +241,7 @@ impl Migrations<'_, &mut State> {
             return;
         };
         match restart.step {
-            _ if self.host.is_stopping() || !self.cluster.is_up(now, *to) => {
+            _ if self.host.is_closed() || !self.cluster.is_up(now, *to) => {
                 self.release(now, vm, fx)
             }
             Step::Running => {

@@ -114,7 +114,7 @@ impl Migrations<'_, &mut State> {
         fx: &mut Effects,
     ) -> bool {
         let Some(departure) = self.state.departures.get(contender.vm.vm) else { return false };
-        if departure.phase != Phase::Reserved || self.host.is_stopping() {
+        if departure.phase != Phase::Reserved || self.host.is_closed() {
             return false;
         }
         if self.cluster.denies_site(departure.to) {

@@ -7,8 +7,8 @@ use core::time::Duration;
 
 use super::Node;
 use crate::{
-    failover::{Stage, View},
-    ids::{NodeId, VmId},
+    failover::{Shutdown, Stage, View},
+    ids::{Incarnation, NodeId, VmId},
     leases::{Answer, Finding, Grantor, Inquiry, List, Report, Settings, Version, Wishes},
     owner_terms::{RecoveryOrder, Refusal},
     time::Instant,
@@ -105,6 +105,30 @@ impl Node {
     /// Declares that this host could recover a lost VM from data of this age. Repeat it every few seconds.
     pub fn intend_failover(&mut self, now: Instant, vm: VmId, data_age: Option<Duration>) {
         self.failover.intend(now, vm, data_age);
+    }
+
+    pub fn incarnation(&self) -> Incarnation {
+        self.local.incarnation
+    }
+
+    /// This host's guests are about to be stopped for its shutdown. No migration begins any more, but rounds go on.
+    pub fn close_for_shutdown(&mut self) {
+        self.host.close();
+    }
+
+    /// Another host shuts down.
+    pub fn note_shutdown(&mut self, host: NodeId, shutdown: Shutdown) {
+        self.failover.shutdowns.insert(host, shutdown);
+    }
+
+    /// Those of the hosts that have not returned.
+    pub fn shutdowns(&self) -> BTreeMap<NodeId, Shutdown> {
+        self.failover().shutdowns()
+    }
+
+    /// For how long the replica here lacks the writes of a VM that its owner's shutdown has stopped.
+    pub fn loss_after_shutdown(&self, vm: VmId) -> Option<Duration> {
+        self.failover().loss_after_shutdown(vm)
     }
 
     /// The hosts to power off or to confirm as off, each with the hosts that may do that.

@@ -239,6 +239,11 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.cluster.silent_since(host).max(reported_at.unwrap_or_default())
     }
 
+    /// That of the last daemon that was heard from a host.
+    pub(crate) fn incarnation(&self, host: NodeId) -> Option<crate::ids::Incarnation> {
+        self.cluster.newest_report(host).map(|it| it.incarnation)
+    }
+
     pub(crate) fn is_up(&self, now: Instant, host: NodeId) -> bool {
         // Heartbeats come before a returning host's status, but rare ones time out long after it.
         let heard = self.cluster.membership().up_peer(now, host);

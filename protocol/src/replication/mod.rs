@@ -156,6 +156,7 @@ impl<S: Deref<Target = State>> Replication<'_, S> {
             && self.migration.departures().get(round.vm).is_none_or(waits)
             && self.migration.arrivals().get(round.vm).is_none()
             && (self.requests.is_source()
+                || self.host.is_closed()
                 || self.state.busy_at.get(&round.link).is_none_or(|at| now.since(*at) >= QUIET_FOR))
     }
 

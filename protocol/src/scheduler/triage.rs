@@ -159,7 +159,7 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
 
     /// Restarts reserve without an assignment, because they need the link only after their shutdown.
     pub(crate) fn open_restarts(&mut self, now: Instant, fx: &mut Effects) {
-        if self.state.triage.due.is_empty() || self.host.is_stopping() {
+        if self.state.triage.due.is_empty() || self.host.is_closed() {
             return;
         }
         let due = self.state.triage.due.iter().filter_map(|vm| self.host.vms().get(vm));

@@ -1,8 +1,9 @@
 #!/bin/bash
 # fence_ipmilan powers off a host whose cable is pulled, through a simulated management controller, and its VM is
-# recovered without an arbiter or a watchdog. A cut between the sites and a stopped daemon power nothing off.
+# recovered without an arbiter or a watchdog. A cut between the sites, a stopped daemon and a reboot power nothing off.
 . "$(dirname "$0")/../lib/case.sh"
 . "$(dirname "$0")/../lib/failover.sh"
+. "$(dirname "$0")/../lib/systemd.sh"
 AGENT=/usr/sbin/fence_ipmilan
 if [[ ! -x $AGENT ]] || ! hash ipmi_sim ipmitool; then
     # Debian 13 has a package for each agent.
@@ -52,6 +53,7 @@ doctor_fails_with() { # PATTERN
     expect_no_output 'not-the-secret' cat "$WORK/doctor"
 }
 
+use_systemd
 failover_cluster
 for pair in a1/a2 a2/a1; do
     at=${pair%/*} other=${pair#*/}
@@ -111,10 +113,21 @@ await_armed db a2 b1
 rm "$(host_path a2 /chassis-stuck)"
 expect_history_stays 5 db 'start a2'
 
+echo '== a reboot'
+truncate -s 0 "$(host_path a2 /chassis.log)"
+shut_down a2 reboot
+expect_history_stays $((LEASE * 2 + 5)) db 'start a2, stop a2'
+expect_no_switching
+boot_host a2
+eventually runs_with a2 db 4
+await_cluster
+mark_replicated a2 db 4
+await_armed db a2 b1
+
 echo '== a pulled cable'
 lab link a2 down
 pulled=$(now_ms)
-eventually expect_history db 'start a2, stop a2, start b1'
+eventually expect_history db 'start a2, stop a2, start a2, stop a2, start b1'
 eventually runs_with b1 db 4
 echo "a2 was off $(($(time_of stop db a2) - pulled)) ms after its cable was pulled, and db started after $(($(time_of start db b1) - pulled)) ms"
 expect_exit 1 has_power a2
@@ -126,4 +139,4 @@ echo '== the host is switched on'
 boot_host a2
 await_cluster
 eventually expect_only_at b1 db running
-expect_history db 'start a2, stop a2, start b1'
+expect_history db 'start a2, stop a2, start a2, stop a2, start b1'

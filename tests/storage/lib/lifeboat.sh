@@ -10,7 +10,7 @@ config() { host_path "$1" /etc/lifeboat/lifeboat.toml; }
 sync_config() { sync "$(config "$1")" "$(host_path "$1" /etc/lifeboat)"; }
 # In its own session, as under systemd. The kernel divides CPU time by session, and each QEMU has one.
 start_daemon() { # HOST [VARIABLE=VALUE...]
-    lab spawn "$1" lifeboat -- setsid env "LIFEBOAT_TEST_HOLDS=$(holds_of "$1")" ${PROGRAMS:+"PATH=$PROGRAMS:$PATH"} ${TRIPWIRE_LIBRARY:+"LD_PRELOAD=$TRIPWIRE_LIBRARY" "TRIPWIRE=$SHARED/$1.wire"} "${@:2}" "$LB" node
+    lab spawn "$1" lifeboat -- setsid env "LIFEBOAT_TEST_HOLDS=$(holds_of "$1")" ${PROGRAMS:+"PATH=$PROGRAMS:$PATH"} ${UNDER_SYSTEMD:+NOTIFY_SOCKET=/run/notify} ${TRIPWIRE_LIBRARY:+"LD_PRELOAD=$TRIPWIRE_LIBRARY" "TRIPWIRE=$SHARED/$1.wire"} "${@:2}" "$LB" node
 }
 
 # Enforces the allow-list, unless CONFINE is no. It gains the lab's own files, PATHS and EMULATORS, and the keys in ALLOW.

@@ -20,7 +20,17 @@ pub(super) fn warning(Trouble { code, what, fix }: Trouble) -> Finding {
 }
 
 fn of_replica(one: &ReplicaInfo) -> Vec<Finding> {
-    Trouble::of(one).map(warning).into_iter().collect()
+    let long_job = one.long_job_s.map(|seconds| {
+        Finding::warning(
+            Code::ReplicationJobLong.name(),
+            format!(
+                "a round has needed a libvirt job of {}, which migrations, snapshots and backups of the VM must wait for",
+                span(seconds)
+            ),
+            "give replication more bandwidth, leave out a busy disk, or free space beside the VM's disks; see `lifeboat policy` if its changes are not tracked",
+        )
+    });
+    Trouble::of(one).map(warning).into_iter().chain(long_job).collect()
 }
 
 /// `hook`: where libvirt looks for the gate's script. `None` on a host without libvirt.

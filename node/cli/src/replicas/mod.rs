@@ -3,6 +3,7 @@
 mod drill;
 mod export;
 pub(super) mod gate;
+mod host_shutdown;
 mod list;
 pub(super) mod operation;
 pub(super) mod overview;
@@ -46,6 +47,7 @@ pub(super) enum StandbyCommand {
     Resolve(owners::ResolveArgs),
     Unfence(unfence::UnfenceArgs),
     LibvirtHook(gate::HookArgs),
+    HostShutdown(host_shutdown::HostShutdownArgs),
 }
 
 impl StandbyCommand {
@@ -60,7 +62,7 @@ impl StandbyCommand {
             Self::Owners(args) => args.client.json,
             Self::Resolve(args) => args.client.json,
             Self::Unfence(args) => args.json,
-            Self::LibvirtHook(_) => false,
+            Self::LibvirtHook(_) | Self::HostShutdown(_) => false,
         }
     }
 
@@ -74,7 +76,9 @@ impl StandbyCommand {
             Self::Export(args) => (args.vm.as_mut_slice(), args.client.clone()),
             Self::Resolve(args) => (std::slice::from_mut(&mut args.vm), args.client.clone()),
             Self::Unfence(args) => (&mut args.vms, ClientArgs { socket: None, json: false }),
-            Self::Replicas(_) | Self::Owners(_) | Self::LibvirtHook(_) => return None,
+            Self::Replicas(_) | Self::Owners(_) | Self::LibvirtHook(_) | Self::HostShutdown(_) => {
+                return None;
+            }
         })
     }
 
@@ -96,6 +100,7 @@ impl StandbyCommand {
             Self::Resolve(args) => owners::resolve(&daemon(&args.client)?, &args).await,
             Self::Unfence(args) => unfence::run(&args, config).await,
             Self::LibvirtHook(args) => gate::hook(&args, config).await,
+            Self::HostShutdown(_) => host_shutdown::run(config).await,
         }
     }
 }

@@ -1,41 +1,102 @@
-//! Delays the shutdown of a host until its VMs' last disk changes have left. A restart of the daemon does not wait.
+//! Takes the daemon through a shutdown of its host. A restart of the daemon does not wait for any of this.
+//!
+//! 1. While the guests run, restart migrations finish and each protected VM gets a round. `lifeboat-shutdown.service`
+//!    waits for that.
+//! 2. libvirt stops the guests, for as long as that takes. No migration begins any more.
+//! 3. The daemon is told to stop, and does so after the final rounds.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use lifeboat_protocol::{Node, departures::Departure, ids::VmId, message::VmState};
 use sd_notify::NotifyState;
-use tokio::{process::Command, time::timeout};
+use tokio::{sync::watch, task::JoinHandle, time::Instant};
 use tracing::{info, warn};
 
-use crate::drivers::clock;
+use super::{
+    Daemon,
+    reply::{Reply, later},
+};
+use crate::{
+    api::owners::Prepared,
+    drivers::{clock, systemd},
+};
 
-const SYSTEMD_ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 /// The time for the power rule to start its evacuation, and for the scheduler to choose restarts.
 const RESTARTS_CHOSEN_WITHIN: Duration = Duration::from_secs(8);
 /// What the daemon needs afterwards.
-const STOPS_WITHIN: Duration = Duration::from_secs(30);
+const STOPS_WITHIN: Duration = Duration::from_secs(90);
 
 pub(super) struct HostShutdown {
     began: Instant,
     longest: Duration,
     /// The VMs that have been chosen for a restart at any time during the shutdown.
     chosen: BTreeSet<VmId>,
+    /// Whether the first step is over.
+    is_prepared: watch::Sender<bool>,
+    /// When the daemon was told to stop.
+    signalled_at: Option<Instant>,
+    final_rounds: Option<JoinHandle<()>>,
 }
 
-/// Whether systemd runs this daemon, and is shutting the host down.
-pub(super) async fn is_under_way() -> bool {
-    if std::env::var_os("NOTIFY_SOCKET").is_none() {
-        return false;
+impl Daemon {
+    fn begin_host_shutdown(&mut self) -> &mut HostShutdown {
+        self.host_shutdown.get_or_insert_with(|| {
+            self.standby.request_rounds();
+            HostShutdown::begin(self.services.shutdown_wait())
+        })
     }
-    let state = Command::new("systemctl")
-        .arg("is-system-running")
-        .env_remove("NOTIFY_SOCKET")
-        .kill_on_drop(true)
-        .output();
-    matches!(timeout(SYSTEMD_ANSWERS_WITHIN, state).await, Ok(Ok(it)) if it.stdout == b"stopping\n")
+
+    /// Answers when the guests may be stopped.
+    pub(super) fn answer_host_shutdown(&mut self) -> Reply {
+        let is_known = self.standby.begin_shutdown();
+        let mut is_prepared = self.begin_host_shutdown().is_prepared.subscribe();
+        later(async move {
+            is_known.await;
+            // A daemon that ends has nothing to wait for either.
+            let _ = is_prepared.wait_for(|it| *it).await;
+            Ok(Prepared {})
+        })
+    }
+
+    /// The daemon has been told to stop. Returns whether the host's shutdown makes it stay for now.
+    pub(super) async fn delays_stop(&mut self) -> bool {
+        if self.host_shutdown.as_ref().is_some_and(|it| it.signalled_at.is_some()) {
+            return false;
+        }
+        if self.standby.is_shutting_down() || systemd::stops_this_host().await {
+            tokio::spawn(self.standby.begin_shutdown());
+        } else if self.host_shutdown.is_none() && !self.services.is_power_critical() {
+            return false;
+        }
+        let shutdown = self.begin_host_shutdown();
+        shutdown.signalled_at = Some(Instant::now());
+        let extension = (shutdown.longest + STOPS_WITHIN).as_micros();
+        // Without systemd there is nobody to tell.
+        let _ = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(
+            u32::try_from(extension).unwrap_or(u32::MAX),
+        )]);
+        true
+    }
+
+    /// Returns whether the daemon should stop now.
+    pub(super) fn follow_host_shutdown(&mut self) -> bool {
+        if self.standby.is_shutting_down() {
+            self.begin_host_shutdown();
+        }
+        let Some(shutdown) = &mut self.host_shutdown else { return false };
+        if !*shutdown.is_prepared.borrow() {
+            if !shutdown.may_go_on(&self.node, self.standby.awaits_rounds(&self.node)) {
+                return false;
+            }
+            self.node.close_for_shutdown();
+            shutdown.is_prepared.send_replace(true);
+        }
+        let Some(deadline) = shutdown.signalled_at.map(|it| it + shutdown.longest) else {
+            return false;
+        };
+        let finish = || tokio::spawn(self.standby.finish_shutdown(deadline));
+        shutdown.final_rounds.get_or_insert_with(finish).is_finished()
+    }
 }
 
 /// The VMs that an evacuation has yet to take off this host.
@@ -48,15 +109,19 @@ fn leaving(node: &Node) -> Vec<VmId> {
 }
 
 impl HostShutdown {
-    pub(super) fn begin(longest: Duration) -> Self {
+    fn begin(longest: Duration) -> Self {
         info!(
             "the host is shutting down; sending the last changes for up to {} s",
             longest.as_secs()
         );
-        let extension = u32::try_from((longest + STOPS_WITHIN).as_micros()).unwrap_or(u32::MAX);
-        // Without systemd there is nobody to tell.
-        let _ = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(extension)]);
-        Self { began: Instant::now(), longest, chosen: BTreeSet::new() }
+        Self {
+            began: Instant::now(),
+            longest,
+            chosen: BTreeSet::new(),
+            is_prepared: watch::Sender::default(),
+            signalled_at: None,
+            final_rounds: None,
+        }
     }
 
     /// Whether a VM that was chosen for a restart is still here. The choice itself can lapse for a while, for example
@@ -67,7 +132,7 @@ impl HostShutdown {
         leaving.iter().any(|vm| self.chosen.contains(vm))
     }
 
-    pub(super) fn may_go_on(&mut self, node: &Node, awaits_rounds: bool) -> bool {
+    fn may_go_on(&mut self, node: &Node, awaits_rounds: bool) -> bool {
         let may_restart =
             node.power_of(node.id()).on_battery || node.emptied_for(clock::now()).is_some();
         let waits = self.awaits_restart(node)

@@ -128,10 +128,7 @@ impl Daemon {
             HypervisorKind::Embedded { .. } => None,
         };
         let result = loop {
-            let may_go_on = |it: &mut HostShutdown| {
-                it.may_go_on(&self.node, self.standby.awaits_rounds(&self.node))
-            };
-            if self.host_shutdown.take_if(may_go_on).is_some() {
+            if stopping.is_none() && self.follow_host_shutdown() {
                 stopping = Some(self.leave());
             }
             self.keep_house();
@@ -204,15 +201,11 @@ impl Daemon {
                     if stopping.is_some() {
                         break Ok(());
                     }
-                    let is_first = self.host_shutdown.take().is_none();
-                    if is_first && (self.services.is_power_critical() || host_shutdown::is_under_way().await) {
-                        self.standby.request_rounds();
-                        self.host_shutdown = Some(HostShutdown::begin(self.services.shutdown_wait()));
-                    } else {
+                    if !self.delays_stop().await {
                         stopping = Some(self.leave());
                     }
                 }
-                () = tokio::time::sleep(LOOKS_WHETHER_OVER), if stopping.is_some() => {}
+                () = tokio::time::sleep(LOOKS_WHETHER_OVER), if stopping.is_some() || self.host_shutdown.is_some() => {}
             }
             // Heartbeats and commits do not wait their turn among the other sources.
             for _ in 0..sources.transport.len() {
@@ -306,7 +299,8 @@ impl Daemon {
             self.calls.announce();
         }
         match input {
-            Input::Vms(_) => {
+            Input::Vms(ref vms) => {
+                self.standby.note_vms(vms);
                 self.node.set_consents(self.hypervisor.consents());
                 self.node.set_boot_order(self.hypervisor.boot_order());
             }

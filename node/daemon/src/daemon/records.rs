@@ -22,7 +22,7 @@ use crate::{
     },
     drivers::{
         background::Background,
-        replicas::{kept, notes},
+        replicas::{interrupted, kept, notes},
         writable,
     },
     gate::Gate,
@@ -80,6 +80,7 @@ fn scan(config: &Config, hypervisor: &dyn Hypervisor) -> Vec<Finding> {
             store::check::<crate::config::shared::Log>(state_dir),
             "then restart the daemon, which fetches the shared settings",
         ),
+        interrupted::check(state_dir),
         (store::check::<Resolved>(state_dir), "DNS is then needed at the next start"),
         (membership::check_invitations(state_dir), "this host's join tokens are then void"),
         (checks::check_links(state_dir), "the links' capacities are then learned again"),

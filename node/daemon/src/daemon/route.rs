@@ -2,7 +2,11 @@
 
 use super::{Daemon, answer::Handler, reply};
 use crate::{
-    api::{self, command::Command},
+    api::{
+        self,
+        command::{Command, StandbyRequest},
+        owners::OwnerRequest,
+    },
     control::Request,
     problem::Problem,
 };
@@ -30,6 +34,9 @@ impl Daemon {
             Command::Survival(request) => self.services.answer_survival(request),
             Command::Membership(request) => {
                 self.membership.answer(request, caller, &self.node, &self.config)
+            }
+            Command::Standby(StandbyRequest::Owners(OwnerRequest::HostShutdown {})) => {
+                self.answer_host_shutdown()
             }
             Command::Standby(request) => {
                 self.standby.answer(&self.node, &self.membership, request, caller.operator)

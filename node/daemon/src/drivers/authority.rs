@@ -79,6 +79,7 @@ impl From<&Request> for Need {
             | R::Clock
             | R::Failover { .. }
             | R::Fence { .. }
+            | R::Shutdown(_)
             | R::RememberedPolicies { .. }
             | R::Names { .. }
             | R::Confirm { .. }

@@ -18,5 +18,6 @@ pub mod preflight;
 pub(crate) mod replicas;
 pub(crate) mod requests;
 pub(crate) mod segments;
+pub mod systemd;
 pub mod transport;
 pub(crate) mod writable;

@@ -9,10 +9,10 @@ use crate::{
     HypervisorError, VmId,
     libvirt::{
         LibvirtHypervisor,
-        api::calls,
+        api::{calls, domain::definition_of, xml},
         confine::permit::Permit,
         host::{Host, homes, policies},
-        needs::policy,
+        needs::{manager, policy},
         replicas::{operations::on_thread, unmerged},
     },
     points::Barrier,
@@ -47,6 +47,18 @@ impl Standby for LibvirtHypervisor {
     fn terms_of_volumes(&self, vm: VmId) -> Option<(String, Terms)> {
         let replica = self.host.records.replicas.get(vm)?;
         Some((replica.point?.described.manifest.site_of_volumes()?.into(), replica.source?))
+    }
+
+    fn set_interrupted(&self, vm: VmId, is_interrupted: bool) {
+        self.host.listed.set_interrupted(vm, is_interrupted);
+        self.replication.note_event(vm);
+    }
+
+    async fn is_managed(&self, vm: VmId) -> Result<bool, HypervisorError> {
+        let has_manager = |domain: &virt::domain::Domain| {
+            Ok(manager::of(xml::parse(&definition_of(domain)?)?.root_element()).is_some())
+        };
+        self.host.client.ask(vm, "read a VM's definition", calls::QUICK, has_manager).await
     }
 
     fn manager_names(&self) -> Vec<(VmId, String, Option<String>)> {

@@ -23,12 +23,14 @@ pub(super) struct Extent {
 pub(super) struct Extents {
     mapped: VecDeque<Extent>,
     unmapped: Range<u64>,
+    /// The disk cannot be read from this offset on.
+    stop: Option<u64>,
 }
 
 impl Extents {
     /// All of a range.
     pub(super) fn whole(range: Range<u64>) -> Self {
-        Self { mapped: VecDeque::new(), unmapped: range }
+        Self { mapped: VecDeque::new(), unmapped: range, stop: None }
     }
 
     /// What has changed in a range, and the end of the disk's data. The copy has no data beyond `copy_end`.
@@ -51,7 +53,7 @@ impl Extents {
             zeros.extend(trimmed);
         }
         let data_end = data.last().map_or(0, |it| it.end).max(unchanged_end);
-        Ok((Self { mapped: merged(data, zeros), unmapped: range.end..range.end }, data_end))
+        Ok((Self { mapped: merged(data, zeros), ..Self::whole(range.end..range.end) }, data_end))
     }
 
     /// Everything before this offset has been taken.
@@ -71,18 +73,63 @@ impl Extents {
     /// Maps the next window, if the last one has been taken.
     pub(super) fn map_more(&mut self, disk: &mut impl Disk) -> io::Result<()> {
         if self.mapped.is_empty() && !self.unmapped.is_empty() {
-            let Range { start, end } = self.unmapped;
-            let window = start..end.min(start + WINDOW_BYTES);
-            let zeros = disk.zeros(window.clone())?;
-            self.unmapped.start = window.end;
-            self.mapped = merged(between(&zeros, window), zeros);
+            self.map_window(disk)?;
         }
         Ok(())
     }
 
+    fn map_window(&mut self, disk: &mut impl Disk) -> io::Result<()> {
+        let Range { start, end } = self.unmapped;
+        let window = start..end.min(start + WINDOW_BYTES);
+        let zeros = disk.zeros(window.clone())?;
+        self.unmapped.start = window.end;
+        self.mapped.extend(merged(between(&zeros, window), zeros));
+        Ok(())
+    }
+
+    /// The first data from an offset on, without taking it. It is empty after a window of zeros, so that the caller
+    /// can stop there.
+    pub(super) fn next_data(
+        &mut self,
+        disk: &mut impl Disk,
+        from: u64,
+        most_bytes: u64,
+    ) -> io::Result<Option<Range<u64>>> {
+        let find = |mapped: &VecDeque<Extent>| {
+            let rest = mapped.range(mapped.partition_point(|it| it.range.end <= from)..);
+            let next = rest.into_iter().find(|it| !it.is_zero)?;
+            let start = next.range.start.max(from);
+            Some(start..next.range.end.min(start + most_bytes))
+        };
+        let found = find(&self.mapped);
+        if found.is_some() || self.unmapped.is_empty() {
+            return Ok(found);
+        }
+        self.map_window(disk)?;
+        let rest = Some(self.unmapped.start).filter(|_| !self.unmapped.is_empty());
+        Ok(find(&self.mapped).or(rest.map(|it| it..it)))
+    }
+
+    /// Nothing is taken from this offset on, up to which all is mapped.
+    pub(super) fn stop_at(&mut self, offset: u64) {
+        self.stop = Some(offset);
+    }
+
+    /// Whether some extents will stay.
+    pub(super) fn stops_early(&self) -> bool {
+        self.stop.is_some()
+    }
+
+    /// Whether only those are left.
+    pub(super) fn has_stopped(&self) -> bool {
+        self.stop.is_some_and(|it| self.cursor() >= it)
+    }
+
     /// Takes the next extent that is mapped, with at most so much data.
     pub(super) fn take(&mut self, most_bytes: u64) -> Option<Extent> {
-        let next = self.mapped.front_mut()?;
+        let readable_bytes = self.stop.unwrap_or(u64::MAX).saturating_sub(self.cursor());
+        let most_bytes = most_bytes.min(readable_bytes);
+        let next = self.mapped.front_mut().filter(|_| readable_bytes > 0)?;
         if next.is_zero || next.range.end - next.range.start <= most_bytes {
             return self.mapped.pop_front();
         }

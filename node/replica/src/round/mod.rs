@@ -1,15 +1,17 @@
 //! One round at the source: which parts of the captured disks it goes through, and when it pauses.
 //!
 //! Call [`Round::next_leg`], then [`Round::next_batch`] until there is none, then [`Round::end_leg`], and repeat. Each
-//! batch must reach the replica in that order. `elapsed` is always the time since [`Round::begin`] returned.
+//! batch must reach the replica in that order. `elapsed` is always the time since the first of these calls.
+//! [`Round::read_ahead`] may come before them, and lets the capture end early.
 //!
 //! Invariants:
 //! - a recovery point equals one capture on every disk;
 //! - a round always goes through at least one batch, and never repeats a finished part of a pass;
-//! - a first copy or a comparison holds no capture for much longer than [`SLICE`], unless its disk is not tracked.
+//! - a first copy or a comparison pauses after about [`SLICE`], unless its disk is not tracked.
 
 mod extents;
 mod pace;
+mod read_ahead;
 mod start;
 mod task;
 
@@ -17,6 +19,7 @@ use std::{collections::VecDeque, io, ops::Range, time::Duration};
 
 use self::{extents::Extents, pace::Pace};
 pub use self::{
+    read_ahead::{BufferedDisk, READS_FOR},
     start::Start,
     task::{DiskOutcome, Outcome, Task, Totals},
 };
@@ -26,7 +29,7 @@ use crate::{
     position::{Lineage, Pass, Position},
 };
 
-/// The time after which a round pauses. libvirt lets a snapshot or another backup wait 30 s for the capture to end.
+/// The time after which a round pauses, so that other VMs get their turn.
 pub const SLICE: Duration = Duration::from_secs(15);
 /// A round goes on if it can make a recovery point within this time. Pausing would send rewritten blocks twice.
 pub const HOLD: Duration = Duration::from_secs(300);
@@ -108,6 +111,8 @@ pub struct Round {
     is_paused: bool,
     has_begun: bool,
     done_bytes: u64,
+    /// The last time that it has been told.
+    elapsed: Duration,
     /// The data of the disks whose full comparison a later round will begin.
     later_bytes: u64,
     /// When the verification began, and the data that it has gone through.
@@ -151,6 +156,7 @@ impl Round {
             is_paused: false,
             has_begun: false,
             done_bytes: 0,
+            elapsed: Duration::ZERO,
             later_bytes,
             verifying: None,
         };
@@ -323,18 +329,25 @@ impl Round {
                 !self.task.may_pause || !self.has_begun || elapsed < SLICE || self.holds(elapsed)
             }
         };
-        self.is_paused |= !goes_on;
+        self.is_paused |= !goes_on || self.legs.front().is_some_and(|it| it.extents.has_stopped());
+        self.elapsed = elapsed;
         !self.is_paused
     }
 
-    /// Whether the round keeps its capture beyond its slice, to make a recovery point.
+    /// Whether it can make a recovery point without going through the whole of a tracked disk.
+    fn has_only_changes(&self) -> bool {
+        self.can_complete
+            && self.legs.iter().all(|it| it.pass.is_none() || it.kind == Kind::Changes)
+    }
+
+    /// Whether the round goes on beyond its slice, to make a recovery point.
     fn holds(&self, elapsed: Duration) -> bool {
         let mut tracked = self.legs.iter().filter(|it| it.pass.is_some());
         let left_bytes = tracked.clone().map(|it| it.left_bytes).sum::<u64>();
         let ends_in_time = elapsed.as_millis() * u128::from(self.done_bytes + left_bytes)
             <= HOLD.as_millis() * u128::from(self.done_bytes);
-        self.can_complete
-            && tracked.all(|it| it.kind == Kind::Changes)
+        self.has_only_changes()
+            && !tracked.any(|it| it.extents.stops_early())
             && (left_bytes == 0 || ends_in_time || self.is_stagnant)
     }
 
@@ -346,7 +359,11 @@ impl Round {
             && self.task.only_verifies
             && !self.has_untracked_disk
             && self.outcome.repaired_bytes == 0;
+        let slice_bytes = (u128::from(self.done_bytes) * SLICE.as_millis())
+            .checked_div(self.elapsed.as_millis())
+            .and_then(|it| it.try_into().ok());
         Outcome {
+            totals: Totals { slice_bytes, ..self.outcome.totals },
             is_point: is_equal && !spares_point,
             is_behind: !is_equal,
             backlog_bytes: self.outcome.backlog_bytes.filter(|_| !is_equal),

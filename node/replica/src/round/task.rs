@@ -47,6 +47,8 @@ pub struct Totals {
     pub duration_ms: u64,
     /// Whether some disk was compared in full.
     pub compared: bool,
+    /// The data that a slice goes through at the pace of the last of them.
+    pub(super) slice_bytes: Option<u64>,
 }
 
 /// The result of a round that was not interrupted.
@@ -67,6 +69,8 @@ pub struct Outcome {
     pub backlog_bytes: Option<u64>,
     /// Whether the changes of a tracked disk could not be read, so that its comparison began again.
     pub has_lost_changes: bool,
+    /// How long it has held a running guest's disks. The caller sets this.
+    pub capture_ms: u64,
     /// One for each disk.
     pub disks: Vec<DiskOutcome>,
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lifeboat_replica::{
-    round::{HOLD, Outcome, SLICE, Task},
+    round::{HOLD, Outcome, READS_FOR, SLICE, Task},
     session::{Facts, Session},
     simulation::Vm,
 };
@@ -32,8 +32,21 @@ fn pausing() -> Task {
 }
 
 /// The durations of the rounds up to a recovery point. `write` runs before each.
-fn until_point(vm: &mut Vm, rate: u64, mut write: impl FnMut(&mut Vm, u64)) -> Vec<Duration> {
-    let (mut session, mut all) = (Session::default(), Vec::new());
+fn until_point(vm: &mut Vm, rate: u64, write: impl FnMut(&mut Vm, u64)) -> Vec<Duration> {
+    rounds(&mut Session::default(), vm, rate, write).into_iter().map(|it| it.1).collect()
+}
+
+fn longest_capture(rounds: &[(Outcome, Duration)]) -> Duration {
+    Duration::from_millis(rounds.iter().map(|it| it.0.capture_ms).max().unwrap())
+}
+
+fn rounds(
+    session: &mut Session,
+    vm: &mut Vm,
+    rate: u64,
+    mut write: impl FnMut(&mut Vm, u64),
+) -> Vec<(Outcome, Duration)> {
+    let mut all = Vec::new();
     session.request(false);
     while session.is_requested() {
         assert!(all.len() < 10_000, "it never makes a recovery point");
@@ -41,7 +54,7 @@ fn until_point(vm: &mut Vm, rate: u64, mut write: impl FnMut(&mut Vm, u64)) -> V
         let (ticket, task) = session.begin_round(0, &Facts::new(HOLD, None, &vm.verification), 1);
         let (outcome, duration) = vm.run(task, rate).unwrap();
         session.end_round(0, ticket, Some(&outcome));
-        all.push(duration);
+        all.push((outcome, duration));
     }
     all
 }
@@ -69,10 +82,43 @@ fn writes_behind_the_cursor_reach_the_first_point() {
 }
 
 #[test]
-fn a_round_that_can_end_soon_keeps_its_capture() {
-    let mut vm = copied(&[GIB]);
-    let rounds = until_point(&mut vm, RATE, |vm, step| vm.disks[0].guest.write(0..GIB, step));
-    assert!(rounds.len() == 1 && rounds[0] > SLICE, "{rounds:?}");
+fn a_round_that_can_end_soon_goes_on_without_its_capture() {
+    let (mut vm, session) = (copied(&[GIB]), &mut Session::default());
+    let all = rounds(session, &mut vm, RATE, |vm, step| vm.disks[0].guest.write(0..GIB / 2, step));
+    assert!(all.len() == 1 && all[0].1 > SLICE, "{all:?}");
+    assert!(longest_capture(&all) < READS_FOR);
+}
+
+#[test]
+fn no_capture_waits_for_the_link_whatever_room_there_is() {
+    for buffer_bytes in [None, Some(16 * MIB)] {
+        let (mut vm, session) = (full(&[2 * GIB, GIB]), &mut Session::default());
+        vm.buffer_bytes = buffer_bytes;
+        let mut all = rounds(session, &mut vm, RATE, |_, _| {});
+        vm.disks[0].guest.write(0..2 * GIB, 9);
+        all.extend(rounds(session, &mut vm, RATE, |vm, it| vm.disks[1].guest.write(0..MIB, it)));
+        assert!(longest_capture(&all) < READS_FOR + Duration::from_millis(100));
+        assert_eq!(session.long_capture(0), None);
+    }
+}
+
+#[test]
+fn a_pass_on_a_slow_link_reads_little_more_than_it_sends() {
+    let (mut vm, session) = (full(&[2 * GIB]), &mut Session::default());
+    let all = rounds(session, &mut vm, MIB, |_, _| {});
+    let read_ms: u64 = all.iter().map(|it| it.0.capture_ms).sum();
+    assert!(read_ms < 20_000, "the disk reads in 10 s, but was held for {read_ms} ms");
+}
+
+#[test]
+fn a_guest_that_outwrites_the_link_is_held_for_the_read_and_only_without_room_for_the_transfer() {
+    for (buffer_bytes, seconds) in [(None, 20..21), (Some(GIB), 400..420)] {
+        let (mut vm, session) = (copied(&[4 * GIB]), &mut Session::default());
+        vm.buffer_bytes = buffer_bytes;
+        rounds(session, &mut vm, RATE, |vm, step| vm.disks[0].guest.write(0..4 * GIB, step));
+        let reported = session.long_capture(0).unwrap().as_secs();
+        assert!(seconds.contains(&reported), "{reported}");
+    }
 }
 
 #[test]
@@ -130,8 +176,8 @@ fn trimmed_ranges_are_not_read_and_a_lost_end_is_noticed() {
 
 #[test]
 fn a_verification_continues_from_its_cursor_and_makes_a_point_only_for_a_repair() {
-    let mut vm = copied(&[8 * GIB]);
-    vm.rot(0, 4 * GIB..4 * GIB + 4096, 5);
+    let mut vm = copied(&[1500 * MIB]);
+    vm.rot(0, GIB..GIB + 4096, 5);
     vm.verification.restart();
     let mut task = pausing();
     (task.only_verifies, task.verify_bytes, task.verify_within) = (true, u64::MAX, SLICE);
@@ -141,5 +187,5 @@ fn a_verification_continues_from_its_cursor_and_makes_a_point_only_for_a_repair(
         outcomes.map(brief),
         [(false, false, 0, None), (true, false, 4096, None), (false, false, 0, Some(4096))]
     );
-    assert_eq!((vm.read_bytes, vm.disks[0].is_rotten), (8 * GIB, false));
+    assert_eq!((vm.read_bytes, vm.disks[0].is_rotten), (1500 * MIB, false));
 }

@@ -110,6 +110,7 @@ async fn serve(
         },
         StandbyRequest::Owners(request) => match request {
             OwnerRequest::Owners {} => owners::list(service).await.into(),
+            OwnerRequest::HostShutdown {} => unreachable!("the event loop answers it"),
             OwnerRequest::Names {} => {
                 let named =
                     |(vm, name, manager_name)| VmName { id: format!("{vm}"), name, manager_name };

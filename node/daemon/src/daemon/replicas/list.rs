@@ -76,6 +76,10 @@ pub(super) fn join(reports: &Reports) -> Vec<ReplicaInfo> {
             one.id.parse().ok().and_then(|vm| reports.get(&one.replica_host)?.holding(vm));
         (one.points, one.has_test_copy) =
             (holding.map(|it| it.points), holding.is_some_and(|it| it.copy_bytes.is_some()));
+        let report = reports.get(&one.replica_host);
+        one.is_final =
+            report.zip(one.id.parse().ok()).is_some_and(|(it, vm)| it.finals.contains(&vm));
+        one.overdue &= !one.is_final;
         one.test_age_s = holding.and_then(|it| Some(it.test_age_ms? / 1000));
         one.last_test = one
             .id
@@ -117,6 +121,7 @@ pub(super) fn of_source(host: &str, status: &Status, reports: &Reports) -> Optio
         pending_bytes: protected.pending_bytes,
         time_left_s: status.time_left_ms.map(|ms| ms.div_ceil(1000)),
         verified_age_s: status.verified_age_ms.map(|ms| ms / 1000),
+        long_job_s: status.long_job_ms.map(|ms| ms.div_ceil(1000)),
         requested: status.is_requested,
         last_round: protected.last.map(|last| RoundInfo {
             sent_bytes: last.sent_bytes,

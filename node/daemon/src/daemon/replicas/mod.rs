@@ -17,7 +17,13 @@ mod snapshot;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::OptionFuture;
-use lifeboat_protocol::{Node, NodeId, VmId, output::Notice, replication::Job, units::BytesPerSec};
+use lifeboat_protocol::{
+    Node, NodeId, VmId,
+    output::Notice,
+    replication::Job,
+    units::BytesPerSec,
+    vm::{RunState, Vm},
+};
 use tokio::{
     sync::mpsc::UnboundedReceiver,
     task::{AbortHandle, JoinSet},
@@ -225,6 +231,40 @@ impl Standby {
             .iter()
             .flat_map(|it| it.awaited())
             .any(|vm| node.has_current_copy(convert::vm_id(vm)))
+    }
+
+    /// Takes each list of the hypervisor.
+    pub(super) fn note_vms(&self, vms: &[Vm]) {
+        let active = vms.iter().filter(|it| it.state != RunState::ShutOff);
+        let active = active.map(|it| convert::hypervisor_id(it.id));
+        self.service.iter().for_each(|it| it.set_active(active.clone().collect()));
+    }
+
+    /// Whether systemd is known to shut the host down.
+    pub(super) fn is_shutting_down(&self) -> bool {
+        self.service.as_ref().is_some_and(|it| it.is_shutting_down())
+    }
+
+    /// The future ends once the next boot and the other hosts know of the shutdown.
+    pub(super) fn begin_shutdown(&self) -> impl Future<Output = ()> + use<> {
+        let (service, client) = (self.service.clone(), Arc::clone(&self.client));
+        service.iter().for_each(|it| it.begin_shutdown());
+        async move {
+            if let Some(service) = service {
+                service.review_shutdown(&client).await;
+            }
+        }
+    }
+
+    /// Ends once the guests that the shutdown has stopped have their final recovery points, or at the `deadline`.
+    pub(super) fn finish_shutdown(&self, deadline: Instant) -> impl Future<Output = ()> + use<> {
+        let service = self.service.clone().filter(|it| it.is_shutting_down());
+        let client = Arc::clone(&self.client);
+        async move {
+            if let Some(service) = service {
+                service.finish_shutdown(&client, deadline).await;
+            }
+        }
     }
 
     /// Call it before the daemon says that it leaves.

@@ -8,6 +8,7 @@ use std::{
 
 use lifeboat_protocol::{
     Input, Instant, MoveId, Node, NodeId, VmId,
+    failover::Shutdown,
     input::ArrivalEvent,
     leases::{Answer, Finding, Grantor, Inquiry, List, Report, Version, Wishes},
     membership::Liveness,
@@ -108,6 +109,9 @@ changes! { |node, now, calls|
     }
     IntendFailover: fn intend_failover(vm: VmId, data_age: Option<Duration>) -> () {
         node.intend_failover(now, vm, data_age)
+    }
+    NoteShutdown: fn note_shutdown(host: NodeId, shutdown: Shutdown) -> () {
+        node.note_shutdown(host, shutdown)
     }
     Fenced: fn fenced(host: NodeId, off_at: Option<Instant>) -> () {
         node.fenced(now, host, off_at)

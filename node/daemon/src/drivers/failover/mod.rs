@@ -6,6 +6,7 @@ mod arbiter;
 mod fencing;
 mod grants;
 mod leases;
+mod shutdowns;
 
 use std::{
     collections::BTreeMap,
@@ -53,6 +54,7 @@ pub(crate) struct Driver {
     /// Held from a grant until it is stored.
     granting: tokio::sync::Mutex<()>,
     fencing: fencing::Switched,
+    new_shutdown: tokio::sync::Notify,
 }
 
 impl Driver {
@@ -66,6 +68,7 @@ impl Driver {
         let failover = if config.file.is_file() { config.failover()? } else { Failover::default() };
         node.set_failover(failover.settings.clone());
         node.restore_grants(grants::stored(config));
+        shutdowns::stored(config).into_iter().for_each(|(host, it)| node.note_shutdown(host, it));
         node.set_lease_report(super::clock::now(), leases::stored(config)?, false);
         let setup =
             Setup { config: Arc::clone(config), failover: Arc::new(failover), former: Vec::new() };
@@ -78,6 +81,7 @@ impl Driver {
             obstacle: Mutex::default(),
             granting: tokio::sync::Mutex::default(),
             fencing: fencing::Switched::default(),
+            new_shutdown: tokio::sync::Notify::new(),
         }))
     }
 
@@ -86,6 +90,7 @@ impl Driver {
             () = self.tend_guard() => {}
             () = self.inquire() => {}
             () = self.monitor_agents() => {}
+            () = self.store_shutdowns() => {}
         }
     }
 

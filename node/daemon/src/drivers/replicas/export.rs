@@ -29,41 +29,44 @@ type Index = BTreeMap<VmId, Option<String>>;
 
 impl Service {
     pub(super) async fn export(&self, client: &Client) {
-        let mut sent = BTreeMap::<String, (Index, Instant)>::new();
-        let (mut news, mut is_stored) = (self.decider.news(), false);
+        let (mut sent, mut news, mut is_stored) = (BTreeMap::new(), self.decider.news(), false);
         loop {
             news.next_within(GAP, if is_stored { RECONCILE_EVERY } else { GAP }).await;
-            is_stored = false;
-            let keepers = keepers(&client.config(), &self.reachable.borrow());
-            let definitions = match self.definitions().await {
-                Ok(definitions) => definitions,
-                Err(why) => {
-                    retries::failed(
-                        "read the definitions that other hosts keep for a recovery",
-                        why,
-                    );
-                    continue;
-                }
-            };
-            let digest = |it: &Option<Definition>| it.as_ref().map(|it| it.summary.digest.clone());
-            let index: Index = definitions.iter().map(|(vm, it)| (*vm, digest(it))).collect();
-            sent.retain(|host, (known, at)| {
-                keepers.contains(host) && *known == index && at.elapsed() < REPEAT
-            });
-            let due: Vec<&String> =
-                keepers.iter().filter(|host| !sent.contains_key(*host)).collect();
-            let results =
-                join_all(due.iter().map(|host| send(client, host, &index, &definitions))).await;
-            for (host, result) in due.into_iter().zip(results) {
-                match result {
-                    Err(why) if !matches!(why, RequestError::Unsupported(_)) => {
-                        retries::failed(format!("store the VMs' definitions on {host}"), why)
-                    }
-                    _ => drop(sent.insert(host.clone(), (index.clone(), Instant::now()))),
-                }
-            }
-            is_stored = sent.len() == keepers.len() && index.values().all(Option::is_some);
+            is_stored = self.store_definitions(client, &mut sent).await;
         }
+    }
+
+    /// `sent` has what each keeper has got, and when. Returns whether all keepers have all definitions.
+    pub(super) async fn store_definitions(
+        &self,
+        client: &Client,
+        sent: &mut BTreeMap<String, (Index, Instant)>,
+    ) -> bool {
+        let keepers = keepers(&client.config(), &self.reachable.borrow());
+        let definitions = match self.definitions().await {
+            Ok(definitions) => definitions,
+            Err(why) => {
+                retries::failed("read the definitions that other hosts keep for a recovery", why);
+                return false;
+            }
+        };
+        let digest = |it: &Option<Definition>| it.as_ref().map(|it| it.summary.digest.clone());
+        let index: Index = definitions.iter().map(|(vm, it)| (*vm, digest(it))).collect();
+        sent.retain(|host, (known, at)| {
+            keepers.contains(host) && *known == index && at.elapsed() < REPEAT
+        });
+        let due: Vec<&String> = keepers.iter().filter(|host| !sent.contains_key(*host)).collect();
+        let results =
+            join_all(due.iter().map(|host| send(client, host, &index, &definitions))).await;
+        for (host, result) in due.into_iter().zip(results) {
+            match result {
+                Err(why) if !matches!(why, RequestError::Unsupported(_)) => {
+                    retries::failed(format!("store the VMs' definitions on {host}"), why)
+                }
+                _ => drop(sent.insert(host.clone(), (index.clone(), Instant::now()))),
+            }
+        }
+        sent.len() == keepers.len() && index.values().all(Option::is_some)
     }
 
     /// A copy that may be out of date is listed without its definition.

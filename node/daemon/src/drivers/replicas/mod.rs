@@ -11,6 +11,7 @@ mod fencing;
 mod files;
 mod follow;
 mod gatekeeper;
+pub(crate) mod interrupted;
 pub(crate) mod kept;
 mod managed;
 pub(crate) mod notes;
@@ -20,6 +21,7 @@ mod request;
 mod rounds;
 mod serve;
 mod sessions;
+mod shutdown;
 mod starts;
 mod takeover;
 pub(crate) mod together;
@@ -94,6 +96,7 @@ pub(crate) struct Service {
     notes: Arc<Notes>,
     readings: comparison::Readings,
     sessions: Sessions,
+    shutdown: shutdown::HostShutdown,
     relays: relay::Relays,
     protects_all: AtomicBool,
     /// The carrier move that each replica last accepted.
@@ -144,6 +147,7 @@ impl Service {
             kept: Arc::new(Kept::new(config.state_dir.join("kept"))),
             notes: Arc::new(Notes::new(&config.state_dir)),
             sessions: Sessions::default(),
+            shutdown: shutdown::HostShutdown::default(),
             relays: relay::Relays::default(),
             protects_all: AtomicBool::default(),
             accepted: Mutex::default(),
@@ -166,6 +170,9 @@ impl Service {
                 () = this.failover.run() => "failover",
                 () = this.keep_gate() => "gate",
                 () = this.start_held() => "held starts",
+                () = async {
+                    tokio::join!(this.start_interrupted(&client), this.follow_shutdown(&client));
+                } => "shutdown",
                 () = this.do_duties(&client) => "duties",
                 () = this.declare_standby() => "standby",
                 () = this.export(&client) => "definitions",

@@ -198,6 +198,8 @@ pub(crate) enum Request {
         order: RecoveryOrder,
         kept: Option<Box<Definition>>,
     },
+    /// To every host, and again after each change: the sender shuts down.
+    Shutdown(lifeboat_protocol::failover::Shutdown),
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -219,6 +221,9 @@ pub(crate) struct Report {
     /// Whether its configuration protects each of its VMs.
     #[serde(default)]
     pub(crate) protects_all: bool,
+    /// The replicas whose point follows their guest's stop in an orderly shutdown of its host.
+    #[serde(default)]
+    pub(crate) finals: BTreeSet<VmId>,
 }
 
 impl Report {
@@ -245,6 +250,8 @@ pub(crate) struct Status {
     pub(crate) time_left_ms: Option<u64>,
     /// The time since its replica was last verified in full.
     pub(crate) verified_age_ms: Option<u64>,
+    /// The duration of a recent backup job that has held up other work on the VM for too long.
+    pub(crate) long_job_ms: Option<u64>,
 }
 
 #[cfg(test)]

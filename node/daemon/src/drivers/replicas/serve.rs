@@ -5,11 +5,15 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
+use lifeboat_hypervisor::VmId;
 use lifeboat_protocol::time::milliseconds;
 use serde_json::{Value, json};
 
 use super::{Report, Request, Service, files, lock, points};
-use crate::drivers::requests::{Client, RequestError};
+use crate::drivers::{
+    hypervisor::convert,
+    requests::{Client, RequestError},
+};
 
 impl Service {
     /// Serves a request of the host `from`.
@@ -26,9 +30,16 @@ impl Service {
                 let (tests, unprotected) =
                     files::blocking(move || Ok((notes.tests(), notes.unprotected()))).await?;
                 self.driver().find_missing().await;
+                let replicas = self.driver().replicas().await?;
+                let vms = Vec::from_iter(replicas.iter().map(|it| it.vm));
+                let finals = self.decider.read(move |node, _| {
+                    let loss = |vm: &VmId| node.loss_after_shutdown(convert::vm_id(*vm));
+                    vms.into_iter().filter(|vm| loss(vm).is_some_and(|it| it.is_zero())).collect()
+                });
                 json!(Report {
+                    finals: finals.await,
                     protected: self.statuses(),
-                    replicas: self.driver().replicas().await?,
+                    replicas,
                     keeps: files::blocking(move || kept.hosts()).await?,
                     holdings: self.holdings(),
                     knows_all_terms: true,
@@ -121,6 +132,7 @@ impl Service {
                 json!(self.failover.fence(&from, &host).await.map_err(RequestError::failed)?)
             }
             Request::Failover { tests_agents } => json!(self.failover_report(tests_agents).await),
+            Request::Shutdown(it) => json!(self.failover.note_shutdown(&from, it).await),
             Request::MayRecover { .. } => json!(()),
             Request::GiveUpOf { order, epoch } => json!(self.give_up(order, epoch).await?),
             Request::Operations => self.operations.get().map_or(json!([]), |list| list()),

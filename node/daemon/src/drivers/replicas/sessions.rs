@@ -190,6 +190,7 @@ impl Sessions {
             is_requested,
             problem: problem.clone(),
             time_left_ms: time_left.filter(|_| !is_paused(&protected)).map(milliseconds),
+            long_job_ms: session.long_capture(now_ms).map(milliseconds),
             verified_age_ms: protected.verification.age_ms(now_ms),
             protected,
         }

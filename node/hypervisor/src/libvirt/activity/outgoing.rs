@@ -43,6 +43,8 @@ pub(crate) struct Transfer {
     interrupt: Arc<Interrupt>,
     state: Mutex<State>,
     post_copy: PostCopy,
+    /// Whether the daemon stops, so that nothing would release a guest that is held back.
+    is_unattended: AtomicBool,
 }
 
 /// Keeps a switch to post-copy from finding a mirror paused.
@@ -111,6 +113,14 @@ impl Outgoing {
         self.get(vm).or_else(|| lock(&self.adopted).get(&vm).cloned())
     }
 
+    /// The daemon stops. Gives the VMs that are being sent.
+    pub(crate) fn leave_unattended(&self) -> BTreeSet<VmId> {
+        let mut all = lock(&self.adopted).clone();
+        all.extend(lock(&self.transfers).clone());
+        all.values().for_each(|it| it.is_unattended.store(true, Relaxed));
+        all.into_keys().collect()
+    }
+
     /// Makes such a stand-in.
     pub(crate) fn adopt(&self, vm: VmId) -> Arc<Transfer> {
         let transfer = Arc::new(Transfer::for_round(&Arc::default()));
@@ -170,7 +180,18 @@ impl Transfer {
     pub(crate) fn for_round(interrupt: &Arc<Interrupt>) -> Self {
         let (interrupt, state, post_copy) =
             (Arc::clone(interrupt), Mutex::default(), PostCopy::default());
-        Self { shut_off: false, synchronous: false, interrupt, state, post_copy }
+        Self {
+            shut_off: false,
+            synchronous: false,
+            interrupt,
+            state,
+            post_copy,
+            is_unattended: false.into(),
+        }
+    }
+
+    pub(crate) fn is_unattended(&self) -> bool {
+        self.is_unattended.load(Relaxed)
     }
 
     /// Let go of it as soon as [`Self::wants_post_copy`].

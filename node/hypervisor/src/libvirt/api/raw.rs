@@ -36,6 +36,8 @@ pub(crate) struct Job {
     pub(crate) dirty_rate: u64,
     pub(crate) pass: u64,
     pub(crate) downtime_ms: Option<u64>,
+    /// Whether QEMU slows the guest's processors down.
+    pub(crate) is_throttled: bool,
 }
 
 /// State and reason of a domain, as libvirt numbers them.
@@ -197,6 +199,7 @@ pub(crate) fn job(domain: &Domain) -> Result<Job, Error> {
         dirty_rate: number(sys::VIR_DOMAIN_JOB_MEMORY_DIRTY_RATE),
         pass: number(sys::VIR_DOMAIN_JOB_MEMORY_ITERATION),
         downtime_ms: values.unsigned(sys::VIR_DOMAIN_JOB_DOWNTIME),
+        is_throttled: values.integer(sys::VIR_DOMAIN_JOB_AUTO_CONVERGE_THROTTLE) > Some(0),
     })
 }
 

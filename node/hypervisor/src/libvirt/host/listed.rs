@@ -28,6 +28,7 @@ struct Tables {
     /// Of the domains that live under their managers.
     managers: BTreeMap<VmId, Manager>,
     /// What managers call their VMs, also those that are away from them.
+    interrupted: BTreeSet<VmId>,
     manager_names: BTreeMap<VmId, String>,
     /// Complaints about policies that were made already.
     complaints: BTreeSet<(VmId, String)>,
@@ -166,6 +167,16 @@ impl Listed {
             .values()
             .map(|it| (it.id, it.name.clone(), tables.manager_names.get(&it.id).cloned()))
             .collect()
+    }
+
+    /// Whether only the host's shutdown has stopped the VM, if it is off.
+    pub(crate) fn is_interrupted(&self, vm: VmId) -> bool {
+        self.tables().interrupted.contains(&vm)
+    }
+
+    pub(crate) fn set_interrupted(&self, vm: VmId, is_interrupted: bool) {
+        let interrupted = &mut self.tables().interrupted;
+        _ = if is_interrupted { interrupted.insert(vm) } else { interrupted.remove(&vm) };
     }
 
     pub(crate) fn set_manager_name(&self, vm: VmId, name: Option<&str>) {

@@ -56,8 +56,8 @@ pub(super) const LOW_ON_SPACE: &str =
 pub(super) struct Backup {
     socket: PathBuf,
     interrupt: Arc<Interrupt>,
-    /// Dropping it stops the thread that watches the free space.
-    _watching: mpsc::Sender<()>,
+    /// Dropping it, or sending to it, stops the thread that watches the free space.
+    watching: mpsc::Sender<()>,
 }
 
 pub(super) fn scratch(item: &Item) -> PathBuf {
@@ -100,7 +100,13 @@ impl Backup {
                 }
             }
         })?;
-        Ok(Self { socket, interrupt: Arc::clone(interrupt), _watching: watching })
+        Ok(Self { socket, interrupt: Arc::clone(interrupt), watching })
+    }
+
+    /// Call it when the job has ended.
+    pub(super) fn stop_watching(&self) {
+        // The thread may have ended.
+        let _ = self.watching.send(());
     }
 
     /// That of the job's NBD server.

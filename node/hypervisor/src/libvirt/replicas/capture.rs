@@ -36,7 +36,7 @@ const TRIES: usize = 3;
 /// How a running guest's disks are held.
 #[derive(Clone, Copy)]
 pub(super) enum Hold<'a> {
-    /// By a backup job, which ends with the round. With a barrier, the guest is paused together with its group.
+    /// By a backup job, which ends once the round has read its data. With a barrier, the guest is paused together with its group.
     Backup(&'a Arc<Interrupt>, Option<(&'a Replication, &'a dyn Barrier)>),
     /// By overlays, which stay for the migration.
     Overlays,

@@ -2,10 +2,14 @@
 
 use std::{io, ops::Range};
 
-use lifeboat_replica::disks::{self, CapturedDisk, Disk};
+use lifeboat_replica::{
+    disks::{self, CapturedDisk, Disk},
+    round::BufferedDisk,
+};
 
 use super::{
     backup,
+    buffer::Buffer,
     capture::{Capture, Subject},
 };
 use crate::{
@@ -28,6 +32,7 @@ pub(super) struct Captured<'a> {
     /// Among the subject's disks.
     index: usize,
     reader: Option<Reader>,
+    buffer: Buffer,
 }
 
 enum Reader {
@@ -46,9 +51,19 @@ impl Reader {
 impl<'a> Captured<'a> {
     /// One for each of the subject's disks.
     pub(super) fn all(capture: &'a Capture<'a>) -> Vec<Self> {
-        (0..capture.subject.disks.len())
-            .map(|index| Self { capture, index, reader: None })
-            .collect()
+        let buffers = capture.subject.disks.iter().map(|it| Buffer::beside(backup::scratch(it.0)));
+        let disk = |(index, buffer)| Self { capture, index, reader: None, buffer };
+        buffers.enumerate().map(disk).collect()
+    }
+
+    /// Frees the buffer's space, for a round that keeps its backup job.
+    pub(super) fn clear_buffer(&mut self) {
+        self.buffer = Buffer::beside(backup::scratch(self.item()));
+    }
+
+    /// Call it before the backup job ends.
+    pub(super) fn close(&mut self) {
+        self.reader = None;
     }
 
     fn item(&self) -> &'a Item {
@@ -125,7 +140,19 @@ impl Disk for Captured<'_> {
             bytes.fill(0);
             return Ok(());
         }
-        self.nbd()?.read(offset, bytes)
+        if self.buffer.read(offset, bytes)? { Ok(()) } else { self.nbd()?.read(offset, bytes) }
+    }
+}
+
+impl BufferedDisk for Captured<'_> {
+    /// A disk that no guest writes to can be read without the backup job.
+    fn buffer(&mut self, range: Range<u64>) -> io::Result<bool> {
+        if !self.item().changing || range.is_empty() {
+            return Ok(true);
+        }
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        self.read(range.start, &mut bytes)?;
+        self.buffer.add(range.start, &bytes)
     }
 }
 

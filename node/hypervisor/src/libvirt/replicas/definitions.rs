@@ -62,7 +62,7 @@ pub(super) fn describe(
         name: manifest.name.clone(),
         memory_bytes: domain.info()?.max_mem * 1024,
         priority: policy.priority,
-        is_active: manifest.run.is_some(),
+        is_active: manifest.run.is_some() || host.listed.is_interrupted(manifest.vm),
         is_pinned: metadata::pin(domain)?.is_some(),
         may_be_shared: written.all(may_be_shared),
         digest: String::new(),

@@ -9,6 +9,7 @@ mod apparmor;
 mod at_home;
 mod backup;
 mod bootable;
+mod buffer;
 mod capture;
 pub(super) mod captured;
 mod cold_start;
@@ -46,6 +47,7 @@ pub(super) mod tracking;
 pub(super) mod unmerged;
 pub(super) mod update;
 pub(super) mod upkeep;
+mod wind_down;
 pub(super) mod withdrawal;
 
 use std::{

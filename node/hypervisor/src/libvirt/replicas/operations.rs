@@ -1,12 +1,6 @@
 //! The operations of [`crate::replicas::Standby`].
 
-use std::{
-    collections::BTreeSet,
-    os::unix::net::UnixStream,
-    sync::Arc,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, os::unix::net::UnixStream, sync::Arc, thread, time::Duration};
 
 use lifeboat_replica::{
     round::{Outcome, Task},
@@ -16,8 +10,8 @@ use tokio::sync::oneshot;
 use virt::connect::Connect;
 
 use super::{
-    Replication, agent, definitions, device_state, idle, local_disks, media, merge, promotion,
-    recovery, retirement, round, seal, start, storage, tracking, update, upkeep,
+    Replication, definitions, device_state, idle, local_disks, media, merge, promotion, recovery,
+    retirement, round, seal, start, storage, tracking, update, upkeep,
 };
 use crate::{
     HypervisorError, RunState, VmId,
@@ -42,12 +36,7 @@ use crate::{
     replicas::{Current, Definition, DeviceState, Prospect, Protected, Replica, Round, Terms},
 };
 
-const WINDS_DOWN_WITHIN: Duration = Duration::from_secs(5);
-/// systemd kills a service that takes 90 s to stop.
-const THAWS_WITHIN: Duration = Duration::from_secs(60);
-const THAW_POLL: Duration = Duration::from_millis(250);
 const FINDS_WITHIN: Duration = Duration::from_secs(1);
-const WIND_DOWN_POLL: Duration = Duration::from_millis(20);
 
 impl Replication {
     pub(crate) fn protected(&self) -> Vec<Protected> {
@@ -241,27 +230,6 @@ impl Replication {
             accepted.map(|it| it.vm).collect()
         };
         self.host.client.storage.run(calls::QUICK, confirm).await.unwrap_or_default()
-    }
-
-    pub(crate) async fn wind_down(self: &Arc<Self>) {
-        let asked = Instant::now();
-        while self.host.activity.any_winds_down() && asked.elapsed() < WINDS_DOWN_WITHIN {
-            tokio::time::sleep(WIND_DOWN_POLL).await;
-        }
-        // Nothing else would thaw a guest whose freeze outlasts that.
-        let frozen = || {
-            self.host
-                .records
-                .protections
-                .vms()
-                .into_iter()
-                .filter(|vm| agent::may_be_frozen(&self.host, *vm))
-        };
-        while frozen().next().is_some() && asked.elapsed() < THAWS_WITHIN {
-            frozen().for_each(|vm| agent::thaw_soon(&self.host, vm));
-            tokio::time::sleep(THAW_POLL).await;
-        }
-        frozen().for_each(|vm| tracing::warn!(%vm, "its guest agent does not answer, so its file systems may stay frozen; run `virsh domfsthaw {vm}`"));
     }
 
     pub(crate) async fn receive(

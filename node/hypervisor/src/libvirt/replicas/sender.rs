@@ -1,6 +1,6 @@
 //! The source's side of a [round's exchange](super::round).
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use lifeboat_replica::{
     blocks,
@@ -163,6 +163,7 @@ impl Sender<'_> {
         let mut round = round::Round::begin(capture.lineage, task, starts, &mut disks)?;
         let is_long = starts.iter().any(|it| it.is_resumed() || it.since().is_none());
         estimates.set_left(vm, (is_round && is_long).then(|| round.left_bytes()));
+        let capture_time = self.end_job_early(capture, &mut round, &mut disks)?;
         let began = Instant::now();
         while let Some(leg) = round.next_leg(began.elapsed()) {
             transfer.expect_files(leg.bytes);
@@ -181,13 +182,34 @@ impl Sender<'_> {
             let (disk, resumes) = (&mut disks[leg.disk], holding.positions.is_some());
             blocks::send(self.channel, &mut round, disk, resumes, || began.elapsed(), report)?;
         }
-        let outcome = round.finish();
+        let mut outcome = round.finish();
+        if capture.backup.is_some() {
+            outcome.capture_ms = milliseconds(capture_time.unwrap_or(capture.at.elapsed()));
+        }
         for (index, found) in indices.iter().zip(&outcome.disks) {
             if verifies && found.is_verified && holding.positions.is_some() {
                 self.channel.send(&Part::Verified(*index))?;
             }
         }
         Ok(outcome)
+    }
+
+    /// Reads ahead, so that no backup job runs while the data crosses the link. Gives the job's duration if it has ended.
+    fn end_job_early(
+        &self,
+        capture: &Capture<'_>,
+        round: &mut round::Round,
+        disks: &mut [Captured<'_>],
+    ) -> Result<Option<Duration>, Failure> {
+        let Some(backup) = &capture.backup else { return Ok(None) };
+        if !round.read_ahead(disks, || capture.at.elapsed())? {
+            disks.iter_mut().for_each(Captured::clear_buffer);
+            return Ok(None);
+        }
+        disks.iter_mut().for_each(Captured::close);
+        capture::release(self.host, Some(self.domain), self.manifest.vm)?;
+        backup.stop_watching();
+        Ok(Some(capture.at.elapsed()))
     }
 
     fn commit(&self, capture: &Capture<'_>, mut described: Described, sequence: u64) -> Commit {

@@ -7,6 +7,7 @@ use lifeboat_protocol::{
     Node, VmId,
     failover::{Obstacle, Stage},
     leases::OptIn,
+    time::milliseconds,
 };
 use serde::{Deserialize, Serialize};
 
@@ -120,7 +121,7 @@ pub(super) async fn own_vms(service: &Service, losses: &Losses) -> Vec<(VmId, Fa
         Vec::from_iter(own.map(|it| {
             let mut vm = describe(node, it.vm, &node.failover_settings().vms[&it.vm]);
             vm.to = it.stage.as_ref().map(|_| node.directory().name(node.id()));
-            (it.vm, vm, it.stage)
+            (it.vm, vm, it.stage, node.loss_after_shutdown(it.vm))
         }))
     };
     let all = service.decider().read(list).await;
@@ -129,9 +130,10 @@ pub(super) async fn own_vms(service: &Service, losses: &Losses) -> Vec<(VmId, Fa
         BTreeMap::from_iter(all.into_iter().map(|it| (convert::vm_id(it.vm), it.age_ms)))
     });
     let losses = lock(losses);
-    let judged = all.into_iter().map(|(id, mut vm, stage)| {
+    let judged = all.into_iter().map(|(id, mut vm, stage, loss)| {
         if let Some(stage) = stage {
-            let age_ms = ages.as_ref().map(|it| it.get(&id).copied()).map_err(String::as_str);
+            let lacks = |age_ms: &Option<u64>| age_ms.map(|it| loss.map_or(it, milliseconds));
+            let age_ms = ages.as_ref().map(|it| it.get(&id).map(lacks)).map_err(String::as_str);
             (vm.state, vm.problem) = judge(&vm, stage, losses.get(&id), age_ms);
         }
         (id, vm)

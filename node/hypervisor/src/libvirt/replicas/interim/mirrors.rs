@@ -75,7 +75,7 @@ fn is_at_rest(mirror: &Value) -> bool {
 
 /// Whether the migration is under way, and will be for a while.
 pub(super) fn is_far_from_end(domain: &Domain, transfer: &Transfer) -> Result<bool, Failure> {
-    if transfer.check().is_err() || transfer.wants_post_copy() {
+    if transfer.check().is_err() || transfer.wants_post_copy() || transfer.is_unattended() {
         return Ok(false);
     }
     let Some(job) = outgoing_job(domain)? else { return Ok(false) };

@@ -26,7 +26,7 @@ use lifeboat_replica::{
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::source::{Migration, send, send_again};
-pub(super) use self::source::{clean_up, let_go_soon};
+pub(super) use self::source::{clean_up, is_capturing, let_go_soon};
 use super::storage;
 use crate::{
     VmId,

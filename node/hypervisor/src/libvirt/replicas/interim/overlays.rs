@@ -220,11 +220,14 @@ impl RunningDisks for Overlays<'_> {
 
     fn hold(&mut self) -> io::Result<()> {
         self.held_at = Instant::now();
+        if self.transfer.is_unattended() {
+            return Ok(());
+        }
         self.throttles.hold(self.domain).map_err(io::Error::other)
     }
 
     fn is_overdue(&self) -> bool {
-        self.held_at.elapsed() >= self.longest_hold
+        self.held_at.elapsed() >= self.longest_hold || self.transfer.is_unattended()
     }
 
     fn release(&mut self) -> io::Result<()> {

@@ -200,6 +200,11 @@ pub(crate) fn let_go_soon(host: &Arc<Host>, vm: VmId, domain: &Domain) {
     });
 }
 
+/// Whether the guest's writes or its mirrors may be held back for a recovery point now.
+pub(crate) fn is_capturing(host: &Host, vm: VmId) -> bool {
+    host.client.open_question(vm, CAPTURE).is_err()
+}
+
 /// For a VM whose migration has ended. The caller has its turn.
 pub(crate) fn clean_up(host: &Host, vm: VmId, domain: &Domain) -> Result<(), Failure> {
     let Some(socket) = overlays::leftover_socket(domain) else { return Ok(()) };

@@ -1,0 +1,74 @@
+//! Keeps what other hosts have said about their shutdowns across a restart of the daemon. Like a grant, it ends with
+//! this host's boot, since those hosts could come and go unseen meanwhile.
+
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+
+use lifeboat_protocol::{NodeId, failover::Shutdown, output::NoticeKind};
+use lifeboat_store::{Format, PRIVATE};
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use super::Driver;
+use crate::config::Config;
+
+const POLL: Duration = Duration::from_millis(250);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Shutdowns {
+    hosts: BTreeMap<NodeId, Shutdown>,
+}
+
+impl Format for Shutdowns {
+    const KIND: &'static str = "shutdowns";
+    const VERSION: u32 = 1;
+}
+
+fn path(config: &Config) -> PathBuf {
+    config.run_dir.join("shutdowns.json")
+}
+
+/// Without them, a host that has shut down counts as one that has failed.
+pub(super) fn stored(config: &Config) -> BTreeMap<NodeId, Shutdown> {
+    lifeboat_store::read::<Shutdowns>(&path(config)).ok().flatten().unwrap_or_default().hosts
+}
+
+impl Driver {
+    pub(crate) async fn note_shutdown(&self, host: &str, shutdown: Shutdown) {
+        let (id, kind) =
+            (NodeId::of(host), if shutdown.is_reboot { "rebooting" } else { "powering off" });
+        if !self.decider.read(move |node, _| node.shutdowns().contains_key(&id)).await {
+            self.notify(NoticeKind::Member, None, format!("{host} is {kind}"));
+        }
+        self.decider.note_shutdown(id, shutdown).await;
+        self.new_shutdown.notify_one();
+    }
+
+    /// Never returns.
+    pub(super) async fn store_shutdowns(&self) {
+        let mut written = stored(&self.setup().config);
+        loop {
+            let hosts = self.decider.read(|node, _| node.shutdowns()).await;
+            if hosts != written {
+                let (path, all) = (path(&self.setup().config), Shutdowns { hosts });
+                if let Err(error) = lifeboat_store::write_volatile(&path, &all, PRIVATE) {
+                    warn!("{error}; a restarted daemon would take a reboot for a failure");
+                    // An outdated file could understate a loss of data.
+                    let _ = std::fs::remove_file(path);
+                }
+                written = all.hosts;
+            }
+            match written.is_empty() {
+                true => self.new_shutdown.notified().await,
+                false => tokio::time::sleep(POLL).await,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn stored_shutdowns_open_whole() {
+        lifeboat_store::testing::check_unreleased::<super::Shutdowns>();
+    }
+}
