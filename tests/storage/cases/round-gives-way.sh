@@ -25,7 +25,7 @@ begin_long_round() { # VM
 
 promptly() { # HOST ARGUMENTS...
     local began=$SECONDS
-    virsh_at "$@"
+    on "$1" virsh -q -c qemu:///system "${@:2}"
     expect_below "seconds for $2" $((SECONDS - began)) 10
 }
 
@@ -49,7 +49,7 @@ expect_replica_equals a1 "$IMAGES/web.qcow2" b1
 echo '== a migration'
 begin_long_round db
 mark a1 db 8
-promptly a1 migrate db --p2p qemu+tcp://a2/system --live --persistent --undefinesource
+promptly a1 migrate db qemu+tcp://a2/system --live --persistent --undefinesource
 guest_has_mark a2 db 8
 lab wan set --rate 400mbit
 eventually lifeboat_at a2 protect db --wait

@@ -34,6 +34,11 @@ pub struct Extents {
 }
 
 impl Extents {
+    /// Whether it has no block.
+    pub fn is_empty(&self) -> bool {
+        self.zeros.is_empty() && self.data.is_empty()
+    }
+
     /// The length of the data. Fails unless all blocks are in order, and on a disk of this size.
     pub fn check(&self, size: u64) -> io::Result<u64> {
         let is_valid = |ranges: &[Range<u64>]| {
@@ -144,6 +149,16 @@ impl<S: Scratch> Layer<S> {
             disk.write(start, &self.get(&piece)?[..(end - start) as usize])?;
         }
         disk.flush()
+    }
+
+    /// Takes in these ranges of a disk.
+    pub fn read_ranges(&mut self, disk: &mut impl Disk, ranges: &[Range<u64>]) -> io::Result<()> {
+        for range in ranges {
+            for piece in self.note_zeros(disk, range)? {
+                self.read_from(disk, piece)?;
+            }
+        }
+        Ok(())
     }
 
     /// Takes in the parts of a range of bytes that need not be read. Gives the blocks of the others, in pieces.

@@ -4,11 +4,15 @@
 //! ever fewer are left. The copy equals the disks if no write completes while those of the current period are read. A
 //! guest that never rests has its writes held back for that long. The work follows the changes since the last copy.
 
+mod brake;
 mod layer;
 
 use std::{io, mem, ops::Range};
 
-pub use self::layer::{BLOCK_BYTES, Extents, Layer, Scratch};
+pub use self::{
+    brake::Brake,
+    layer::{BLOCK_BYTES, Extents, Layer, Scratch},
+};
 use crate::{disks::Disk, ranges::length};
 
 /// A further period would not make it much quicker to read so little.

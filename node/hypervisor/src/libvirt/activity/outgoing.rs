@@ -45,6 +45,8 @@ pub(crate) struct Transfer {
     post_copy: PostCopy,
     /// Whether the daemon stops, so that nothing would release a guest that is held back.
     is_unattended: AtomicBool,
+    /// Whether it cannot go on under another daemon.
+    depends_on_daemon: AtomicBool,
 }
 
 /// Keeps a switch to post-copy from finding a mirror paused.
@@ -117,7 +119,12 @@ impl Outgoing {
     pub(crate) fn leave_unattended(&self) -> BTreeSet<VmId> {
         let mut all = lock(&self.adopted).clone();
         all.extend(lock(&self.transfers).clone());
-        all.values().for_each(|it| it.is_unattended.store(true, Relaxed));
+        for transfer in all.values() {
+            transfer.is_unattended.store(true, Relaxed);
+            if transfer.depends_on_daemon.load(Relaxed) {
+                transfer.cancel("the daemon has stopped");
+            }
+        }
         all.into_keys().collect()
     }
 
@@ -187,7 +194,16 @@ impl Transfer {
             state,
             post_copy,
             is_unattended: false.into(),
+            depends_on_daemon: false.into(),
         }
+    }
+
+    pub(crate) fn depend_on_daemon(&self) {
+        self.depends_on_daemon.store(true, Relaxed);
+    }
+
+    pub(crate) fn interrupt(&self) -> &Arc<Interrupt> {
+        &self.interrupt
     }
 
     pub(crate) fn is_unattended(&self) -> bool {

@@ -13,7 +13,7 @@ const REPLY: u32 = 1;
 const MESSAGE: u32 = 2;
 pub(super) const OPEN: u32 = 1;
 pub(crate) const PREPARE: u32 = 303;
-pub(super) const FINISH: u32 = 306;
+pub(crate) const FINISH: u32 = 306;
 /// Close, supports-feature, auth-list, auth-polkit, and the two calls about close callbacks.
 const HOUSEKEEPING: [u32; 6] = [2, 60, 66, 70, 360, 361];
 /// The length, program, version, procedure, type, serial number and status.
@@ -76,6 +76,16 @@ pub(super) fn decode(message: &[u8]) -> Result<Call<'_>, Failure> {
         }
     };
     call.ok_or_else(|| Failure::Refused("the call is malformed".into()))
+}
+
+/// False only if a message from [`read`] surely leaves the destination without a complete copy.
+pub(crate) fn may_complete_migration(message: &[u8]) -> bool {
+    match decode(message) {
+        // Its last word says whether the migration has failed.
+        Ok(Call::Finish(_)) => message.ends_with(&[0; 4]),
+        Ok(_) => false,
+        Err(_) => true,
+    }
 }
 
 /// The reply with which libvirt would deny a message from [`read`].

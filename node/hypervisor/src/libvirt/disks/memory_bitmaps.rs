@@ -3,7 +3,13 @@
 //! libvirt has no call for them, so they are made through QEMU's monitor. A bitmap begins a little before its capture and
 //! is read a little after the next. So it marks too much, never too little.
 
-use std::{ops::Range, os::unix::net::UnixStream, path::Path};
+use std::{
+    ops::Range,
+    os::unix::net::UnixStream,
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
 
 use serde_json::{Value, json};
 use virt::domain::Domain;
@@ -27,6 +33,8 @@ use crate::{
 
 /// Part of the name of each such bitmap, and of its copies.
 const MARK: &str = "-memory";
+const EXPORT_POLL: Duration = Duration::from_millis(2);
+const EXPORT_ENDS_WITHIN: Duration = Duration::from_secs(5);
 
 /// QEMU's block nodes.
 pub(crate) struct Nodes(Value);
@@ -36,6 +44,10 @@ fn name(lineage: u64) -> String {
 }
 
 impl Nodes {
+    pub(crate) fn list(domain: &Domain) -> Result<Self, Failure> {
+        monitor::nodes(domain).map(Self)
+    }
+
     /// Lists them, and removes the bitmaps of all other lineages. No export may be using one.
     pub(crate) fn keeping(domain: &Domain, lineages: &[u64]) -> Result<Self, Failure> {
         let nodes = monitor::nodes(domain)?;
@@ -55,7 +67,7 @@ impl Nodes {
     }
 
     /// The node that reads as the guest sees an image of a disk.
-    fn of(&self, item: &Item, image: &Layer) -> Result<&Value, Failure> {
+    pub(crate) fn of(&self, item: &Item, image: &Layer) -> Result<&Value, Failure> {
         let names = match item.volume.as_ref().and_then(|it| it.index.as_ref()) {
             Some(index) => self.of_index(index),
             None => monitor::nodes_of(&self.0, &image.file),
@@ -167,6 +179,32 @@ pub(crate) fn start_server(domain: &Domain, socket: &Path) -> Result<(), Failure
         execute(domain, "nbd-server-start", json!({ "addr": address }))?;
     }
     Ok(())
+}
+
+/// Returns once the chosen exports have ended, and so have freed their bitmaps.
+pub(crate) fn remove_exports(
+    domain: &Domain,
+    is_chosen: impl Fn(&str) -> bool,
+) -> Result<(), Failure> {
+    let asked = Instant::now();
+    loop {
+        let all = execute(domain, "query-block-exports", json!({}))?;
+        let left =
+            Vec::from_iter(items(&all).filter(|it| it["id"].as_str().is_some_and(&is_chosen)));
+        if left.is_empty() {
+            return Ok(());
+        }
+        if asked.elapsed() > EXPORT_ENDS_WITHIN {
+            return Err(Failure::Refused("QEMU does not end an export".into()));
+        }
+        for export in left {
+            if export["shutting-down"] == true {
+                thread::sleep(EXPORT_POLL);
+            } else {
+                execute(domain, "block-export-del", json!({ "id": export["id"], "mode": "hard" }))?;
+            }
+        }
+    }
 }
 
 /// Leaves a server alone that listens elsewhere.

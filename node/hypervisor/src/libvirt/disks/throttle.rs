@@ -22,7 +22,11 @@ const UNREACHED: u64 = 999_999_999;
 type Limits = Map<String, Value>;
 
 /// The disks that a guest can write to.
-pub(crate) struct Throttles(Vec<Throttle>);
+pub(crate) struct Throttles {
+    disks: Vec<Throttle>,
+    /// The bytes that each disk may write in a second while it is not held.
+    slowed_to: Option<u64>,
+}
 
 struct Throttle {
     /// QEMU's name of the device.
@@ -48,31 +52,45 @@ impl Throttles {
             Some(Throttle { id: device["qdev"].clone(), defined: defined_limits(disk), present })
         };
         let disks = document.root_element().all("devices/disk");
-        Ok(Self(disks.into_iter().filter_map(throttle).collect()))
+        Ok(Self { disks: disks.into_iter().filter_map(throttle).collect(), slowed_to: None })
     }
 
     pub(crate) fn hold(&self, domain: &Domain) -> Result<(), Failure> {
-        self.0.iter().try_for_each(|it| it.set(domain, writes_per_second(HELD)))
+        self.disks.iter().try_for_each(|it| it.set(domain, writes_per_second(HELD)))
+    }
+
+    /// Limits what all disks together write in a second, until [`Self::restore`].
+    pub(crate) fn slow_down(&mut self, domain: &Domain, bytes: u64) -> Result<(), Failure> {
+        let each = Some((bytes / self.disks.len().max(1) as u64).max(1));
+        if std::mem::replace(&mut self.slowed_to, each) == each {
+            Ok(())
+        } else {
+            self.release(domain)
+        }
     }
 
     /// Tries every disk, even if one fails.
     pub(crate) fn release(&self, domain: &Domain) -> Result<(), Failure> {
-        let release = |it: &Throttle| match it.defined == writes_per_second(0) {
-            true => it.set(domain, writes_per_second(UNREACHED)),
-            false => it.set(domain, it.defined.clone()),
+        let mut ours = writes_per_second(UNREACHED);
+        ours.extend(self.slowed_to.map(|bytes| ("bps_wr".into(), bytes.into())));
+        let release = |it: &Throttle| {
+            let is_defined = self.slowed_to.is_none() && it.defined != writes_per_second(0);
+            it.set(domain, if is_defined { &it.defined } else { &ours }.clone())
         };
-        Vec::from_iter(self.0.iter().map(release)).into_iter().collect()
+        Vec::from_iter(self.disks.iter().map(release)).into_iter().collect()
     }
 
     /// Whether a disk was held when they were listed.
     pub(crate) fn were_held(&self) -> bool {
-        self.0.iter().any(|it| it.present == writes_per_second(HELD))
+        self.disks.iter().any(|it| it.present == writes_per_second(HELD))
     }
 
     /// Gives each disk exactly the limits of the definition. Call it when no mirror runs.
     pub(crate) fn restore(&self, domain: &Domain) -> Result<(), Failure> {
-        let ours = [HELD, UNREACHED].map(writes_per_second);
-        let mut changed = self.0.iter().filter(|it| ours.contains(&it.present));
+        let is_ours = |it: &&Throttle| {
+            it.present == writes_per_second(HELD) || it.present["iops_wr"] == UNREACHED
+        };
+        let mut changed = self.disks.iter().filter(is_ours);
         changed.try_for_each(|it| it.set(domain, it.defined.clone()))
     }
 }

@@ -1,6 +1,7 @@
 //! The migration call: what it is given, and the thread that waits for it.
 
 use std::{
+    path::PathBuf,
     sync::{Weak, atomic::Ordering::Relaxed},
     thread,
 };
@@ -62,6 +63,8 @@ pub(super) struct StoragePlan {
     pub(super) synchronous: bool,
     /// Whether it has shared files, which libvirt refuses on file systems that it does not know to be shared.
     pub(super) sharing_proven: bool,
+    /// The socket through which libvirt must reach the destination, in place of the carrier's.
+    pub(super) gate: Option<PathBuf>,
     /// The definitions for the destination, where they differ from the source's.
     pub(super) live_xml: Option<String>,
     pub(super) persistent_xml: Option<String>,
@@ -152,7 +155,10 @@ impl Call {
                 self.flags |= sys::VIR_MIGRATE_NON_SHARED_SYNCHRONOUS_WRITES;
             }
         }
-        if storage.sharing_proven {
+        if let Some(gate) = &storage.gate {
+            self.destination = format!("qemu+unix:///system?socket={}", gate.display());
+        }
+        if storage.sharing_proven || storage.gate.is_some() {
             self.flags |= sys::VIR_MIGRATE_UNSAFE;
         }
         Self { storage, ..self }

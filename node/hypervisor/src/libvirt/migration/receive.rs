@@ -26,7 +26,11 @@ use crate::{
             rewrite::Rewrite,
         },
         records::arrival::{Arrival, Placed},
-        replicas::{interim, update},
+        replicas::{
+            interim,
+            mirror::{self, Target},
+            update,
+        },
         transfer::{
             Finish, Request, overwrite,
             receiver::{Ready, Receiver, check_unchanged},
@@ -44,8 +48,11 @@ pub(super) fn run(
     let waits = |_| channel.check_open().is_ok();
     let turn = host.activity.begin_while(vm, Work::Migration, &Arc::default(), waits)?;
     update::settle_replacements(host, vm)?;
-    Receiver::accept(host, vm, channel, qemu, false)?.receive(channels)?;
+    let mirrored = Receiver::accept(host, vm, channel, qemu, false)?.receive(channels)?;
     drop(turn);
+    if !mirrored.is_empty() {
+        return Ok(mirror::receive(host, vm, channel, &mirrored)?);
+    }
     if host.records.replicas.contains(vm) {
         host.activity.resumable.set(vm, sockets::files(channels).as_deref())?;
     }
@@ -53,7 +60,8 @@ pub(super) fn run(
 }
 
 impl Receiver<'_> {
-    fn receive(&self, channels: &[Channel]) -> Result<(), Failure> {
+    /// Gives the disks whose later writes come in batches.
+    fn receive(&self, channels: &[Channel]) -> Result<Vec<Target>, Failure> {
         let (mut ready, lineage) = update::obtain_all(self)?;
         let replicated = self.manifest.items.iter().zip(&self.decision.actions);
         for (item, to) in replicated.filter_map(|(item, action)| Some((item, action.placement()?)))
@@ -72,6 +80,8 @@ impl Receiver<'_> {
         self.channel.send(&Request::Done)?;
 
         let finish: Finish = self.channel.receive()?;
+        let mirrored =
+            finish.mirrored.iter().map(|it| self.target(it)).collect::<Result<_, _>>()?;
         self.place(ready, &finish, lineage)?;
         for directory in &self.decision.directories {
             staging::create_directory(directory, None, None).map_err(at(directory))?;
@@ -91,7 +101,24 @@ impl Receiver<'_> {
             Some(definition) => self.define(&inspector, definition, &finish)?,
             None => self.prepare_for_guest().and_then(|()| self.permit(inspector, channels))?,
         }
-        Ok(self.channel.send(&())?)
+        self.channel.send(&())?;
+        Ok(mirrored)
+    }
+
+    /// The overlay on a replica, or else the raw file that a volume has become.
+    fn target(&self, name: &str) -> Result<Target, Failure> {
+        let mut decided = self.manifest.items.iter().zip(&self.decision.actions);
+        let target =
+            decided.find(|(it, _)| it.name == name && it.changing).and_then(|(item, action)| {
+                let to = action.placement()?;
+                let (file, format) = match to.replica {
+                    Some(_) => (overlay::path(&to.path), "qcow2"),
+                    None => self.manifest.volume_of(item).map(|_| (to.path.clone(), "raw"))?,
+                };
+                let size = item.virtual_size()?.next_multiple_of(512);
+                Some(Target { name: name.into(), file, format: format.into(), size })
+            });
+        target.ok_or_else(|| Failure::Refused("the source would mirror an unknown disk".into()))
     }
 
     /// Has what swtpm writes during the migration reach the disk at once.

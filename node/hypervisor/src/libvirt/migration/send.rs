@@ -23,13 +23,20 @@ use crate::{
             failure::Failure,
             link,
             snapshots::{self, Snapshot},
+            sockets::LIBVIRT,
+            xml::{self, Query},
         },
         disks::overlay,
         durable,
         host::{Host, describe, homes},
         needs::{self, Item, Kind, Local, Manifest, rewrite},
         records::departure::Departure,
-        replicas::{handover, interim, sender::Sender, tracking, unmerged},
+        replicas::{
+            handover, interim,
+            mirror::{Guest, Mirror},
+            sender::Sender,
+            tracking, unmerged,
+        },
         support::lock,
         transfer::{
             Acceptance, Finish, blocks,
@@ -53,19 +60,21 @@ pub(crate) async fn run(
     let (sender, receiver) = oneshot::channel();
     let work = move || {
         let (result, onward) = match exchange(&migrations, &order, &socket, &transfer) {
-            Ok((sent, plan, channel, takes_changes)) => {
-                let overlays =
-                    sent.handover.as_ref().filter(|_| !order.shut_off).map(|it| it.overlays());
-                (Ok((sent, plan)), overlays.map(|it| (it, channel, takes_changes)))
-            }
+            Ok((sent, plan, channel, later)) => (Ok((sent, plan)), Some((channel, later))),
             Err(failure) => (Err(failure), None),
         };
         // Nobody waits if the driver was dropped.
         let _ = sender.send(transfer.check().map_err(Failure::from).and(result));
         let (host, vm, transfer) = (&*migrations.host, order.vm, &*transfer);
-        if let Some((overlays, channel, takes_changes)) = &onward {
-            let socket = takes_changes.then_some(&*socket);
-            interim::send(interim::Migration { host, vm, overlays, transfer, channel }, socket);
+        match onward {
+            Some((ref channel, Later::Points { ref overlays, takes_changes })) => {
+                let socket = takes_changes.then_some(&*socket);
+                interim::send(interim::Migration { host, vm, overlays, transfer, channel }, socket);
+            }
+            Some((channel, Later::Batches { mirror, has_company })) => {
+                mirror.run(&channel, has_company)
+            }
+            Some((_, Later::Nothing)) | None => {}
         }
         transfer.disconnect();
     };
@@ -76,13 +85,19 @@ pub(crate) async fn run(
     receiver.await.map_err(|error| error.to_string())?.map_err(|failure| failure.to_string())
 }
 
-/// Also gives the [`Acceptance`]'s `takes_changes`.
-fn exchange(
-    migrations: &Migrations,
+/// What goes over the channel while libvirt migrates the guest.
+enum Later<'a> {
+    Nothing,
+    Points { overlays: Vec<PathBuf>, takes_changes: bool },
+    Batches { mirror: Box<Mirror<'a>>, has_company: bool },
+}
+
+fn exchange<'a>(
+    migrations: &'a Migrations,
     order: &MigrationOrder,
     socket: &Path,
-    transfer: &Transfer,
-) -> Result<(Sent, StoragePlan, FileChannel, bool), Failure> {
+    transfer: &'a Transfer,
+) -> Result<(Sent, StoragePlan, FileChannel, Later<'a>), Failure> {
     let (vm, connection) = (order.vm, link::open(&migrations.host.config.uri)?);
     let domain = find(&connection, vm)?;
     migrations.host.activity.resumable.set(vm, None)?;
@@ -111,7 +126,7 @@ fn exchange(
     let probes =
         describe::add_evidence(&migrations.host, &domain, &mut manifest, &Probes::default())?;
     let channel = transfer.connect(socket).map_err(at(socket))?;
-    let Acceptance { assessment, rewrite, mirrors_holes, takes_changes, .. } =
+    let Acceptance { assessment, rewrite, mirrors_holes, takes_changes, takes_batches, .. } =
         offer(&migrations.host, &channel, &mut manifest)?;
     drop(probes);
     migrations.host.estimates.learn(vm, std::slice::from_ref(&assessment));
@@ -133,16 +148,44 @@ fn exchange(
     let replicated = sent.assessment.files.iter().filter(|file| file.replica);
     let lacking: u64 = replicated.map(|file| file.bytes).sum();
     transfer.expect(bytes(false) + lacking, bytes(true), memory_bytes);
+    // Without the carrier, libvirt's connection cannot go through a gate.
+    let libvirt = order.channels.iter().find(|it| it.name == LIBVIRT).filter(|_| {
+        takes_batches && order.direct.is_none() && !order.shut_off && sent.manifest.is_on_files()
+    });
     let Sent { manifest, assessment, handover, synchronized, .. } = &mut sent;
+    let mut guest: Option<Guest> = None;
+    let open = |guest: Option<Guest>| {
+        transfer.depend_on_daemon();
+        guest.map_or_else(|| Guest::open(&migrations.host, &domain, manifest), Ok)
+    };
     let sender =
         Sender { host: &migrations.host, domain: &domain, manifest, channel: &channel, transfer };
     // Nothing pauses without a time.
     let _ = serve(&migrations.host, manifest, &channel, transfer, None, |wanted| match wanted {
         Disks::Round => {
-            sender.hand_over(&migrations.replication, assessment).map(|done| *handover = Some(done))
+            guest = libvirt.map(|_| open(guest.take())).transpose()?;
+            *handover =
+                Some(sender.hand_over(&migrations.replication, assessment, guest.as_mut())?);
+            Ok(())
         }
         Disks::Blocks(index) => {
-            blocks::send(&migrations.host, &domain, manifest, index, (&channel, transfer))?;
+            match manifest
+                .items
+                .get(index)
+                .filter(|it| it.changing && it.volume.is_some() && libvirt.is_some())
+            {
+                Some(item) => {
+                    let opened = open(guest.take())?;
+                    let guest = guest.insert(opened);
+                    guest.add(item)?;
+                    guest.with_disk(item, |it| {
+                        blocks::compare(manifest, item, it, &channel, transfer)
+                    })?;
+                }
+                None => {
+                    blocks::send(&migrations.host, &domain, manifest, index, (&channel, transfer))?
+                }
+            }
             synchronized.insert(manifest.items[index].name.clone());
             Ok(())
         }
@@ -159,23 +202,43 @@ fn exchange(
         .transpose()?;
     let adapted = definition.as_deref().map(|text| sent.rewrite.apply(text)).transpose()?;
     sent.record(&migrations.host, &domain, boots)?;
+    let mirrored = Vec::from_iter(guest.iter().flat_map(Guest::names).cloned());
     channel.send(&Finish {
+        mirrored: mirrored.clone(),
         definition: adapted.filter(|_| order.shut_off),
         snapshots: sent.travelling_snapshots()?,
         boots,
     })?;
     channel.receive::<()>()?;
     if order.shut_off {
-        return Ok((sent, StoragePlan::default(), channel, takes_changes));
+        return Ok((sent, StoragePlan::default(), channel, Later::Nothing));
     }
     durable::detach_snapshots(&domain)?;
-    let plan = sent.plan(&domain, definition.as_deref(), transfer.synchronous, mirrors_holes)?;
+    let mut plan =
+        sent.plan(&domain, definition.as_deref(), transfer.synchronous, mirrors_holes, &mirrored)?;
+    // libvirt mirrors no disk with a replica then, so none with a bitmap.
+    let keeps_bitmaps = guest.is_some() && sent.handover.is_some();
     if !plan.mirrored.is_empty()
+        && !keeps_bitmaps
         && let Err(failure) = tracking::before_mirror(&migrations.host, &domain, &sent.manifest)
     {
         tracing::warn!(%vm, %failure, "dirty bitmaps migrate with the disks, which may keep a large one from converging");
     }
-    Ok((sent, plan, channel, takes_changes))
+    let later = match (guest.filter(|_| !mirrored.is_empty()).zip(libvirt), &sent.handover) {
+        (Some((guest, libvirt)), _) => {
+            guest.note(&migrations.host, &sent.manifest)?;
+            let (link, longest) = (
+                (&*migrations.host, transfer, &channel),
+                Duration::from_millis(order.max_downtime_ms),
+            );
+            let mirror = Box::new(Mirror::catch_up(link, guest, &libvirt.path, longest)?);
+            plan.gate = Some(mirror.socket().into());
+            Later::Batches { mirror, has_company: !plan.mirrored.is_empty() }
+        }
+        (None, Some(handover)) => Later::Points { overlays: handover.overlays(), takes_changes },
+        (None, None) => Later::Nothing,
+    };
+    Ok((sent, plan, channel, later))
 }
 
 impl Sent {
@@ -280,18 +343,40 @@ impl Sent {
             .collect()
     }
 
+    /// A definition with the overlays that only the destination has, for the disks that come in batches onto a replica.
+    fn with_overlays(
+        &self,
+        text: &str,
+        live: &str,
+        in_batches: &[String],
+    ) -> Result<String, Failure> {
+        let (document, mut text) = (xml::parse(live)?, text.to_owned());
+        let items = self.manifest.items.iter().zip(&self.assessment.files);
+        for (item, _) in items.filter(|(it, file)| file.replica && in_batches.contains(&it.name)) {
+            let mut disks = document.root_element().all("devices/disk").into_iter();
+            let disk = disks.find(|it| it.attribute_at("target", "dev") == item.target.as_deref());
+            let disk = disk.ok_or_else(|| Failure::Changed(item.name.clone()))?;
+            text = rewrite::add_top_image(&text, disk, &overlay::path(item.path()))?;
+        }
+        Ok(text)
+    }
+
     fn plan(
         &self,
         domain: &Domain,
         definition: Option<&str>,
         synchronous: bool,
         mirrors_holes: bool,
+        in_batches: &[String],
     ) -> Result<StoragePlan, Failure> {
-        let mirrored = || self.with(Disposition::Copy).filter(|(item, _)| item.needs_mirror());
+        let mirrored = || {
+            let copied = self.with(Disposition::Copy);
+            copied.filter(|(item, _)| item.needs_mirror() && !in_batches.contains(&item.name))
+        };
         let top_only = mirrored().any(|(item, _)| item.backing.is_some() || self.has_replica(item));
         let whole = || mirrored().filter(|(item, _)| !self.has_replica(item));
         let live = domain.xml_desc(EXPORTED)?;
-        let mut adapted = self.rewrite.apply(&live)?;
+        let mut adapted = self.rewrite.apply(&self.with_overlays(&live, &live, in_batches)?)?;
         // The guest ends here as soon as its mirrors are flushed, so that flush must reach the destination's disks.
         for target in mirrored().filter_map(|(item, _)| item.target.as_ref()) {
             adapted = rewrite::obey_flushes(&adapted, target)?;
@@ -313,7 +398,7 @@ impl Sent {
         // Both or neither: given only a live definition, some versions of libvirt make it the persistent one.
         let inactive = domain.xml_desc(EXPORTED | next_start(domain)?)?;
         let definition = definition.unwrap_or(&inactive);
-        let persistent = self.rewrite.apply(definition)?;
+        let persistent = self.rewrite.apply(&self.with_overlays(definition, &live, in_batches)?)?;
         let differs = adapted != live || persistent != definition;
         let thin = whole().filter(|(_, local)| {
             mirrors_holes && (local.is_sparse_raw() || local.header.is_some())
@@ -324,6 +409,7 @@ impl Sent {
             top_only,
             synchronous,
             sharing_proven: self.with(Disposition::Shared).any(|(item, _)| item.changing),
+            gate: None,
             live_xml: differs.then_some(adapted),
             persistent_xml: differs.then_some(persistent),
         })

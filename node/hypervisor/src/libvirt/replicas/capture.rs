@@ -40,6 +40,8 @@ pub(super) enum Hold<'a> {
     Backup(&'a Arc<Interrupt>, Option<(&'a Replication, &'a dyn Barrier)>),
     /// By overlays, which stay for the migration.
     Overlays,
+    /// By a backup job, for a migration whose [mirror](super::mirror) sends the later writes.
+    BeforeMirror(&'a Arc<Interrupt>),
 }
 
 /// What to capture.
@@ -111,7 +113,7 @@ impl<'a> Capture<'a> {
             match capture.attempt(hold, &known, run.as_deref(), tracks) {
                 Ok(true) => return Ok(capture),
                 // The migration stream brings the final device state.
-                Ok(false) if matches!(hold, Hold::Overlays) => return Ok(capture),
+                Ok(false) if !matches!(hold, Hold::Backup(..)) => return Ok(capture),
                 Ok(false) if tries < TRIES => {}
                 Ok(false) => {
                     return Err(Failure::Refused("its NVRAM or TPM state keeps changing".into()));
@@ -119,7 +121,7 @@ impl<'a> Capture<'a> {
                 // A bitmap may be missing or inconsistent.
                 Err(Failure::Libvirt(error))
                     if capture.changes.contains(&Changes::InBitmap)
-                        && matches!(hold, Hold::Backup(..)) =>
+                        && !matches!(hold, Hold::Overlays) =>
                 {
                     tracing::info!(
                         vm = manifest.name,
@@ -193,7 +195,7 @@ impl<'a> Capture<'a> {
         let question = host.client.open_question(manifest.vm, agent::FREEZE);
         let group = match hold {
             Hold::Backup(_, group) => group.filter(|(_, barrier)| barrier.all_ready()),
-            Hold::Overlays => None,
+            Hold::Overlays | Hold::BeforeMirror(_) => None,
         };
         // The others would stay paused for as long as a freeze takes.
         self.quiesced = freezes
@@ -248,7 +250,7 @@ impl<'a> Capture<'a> {
         self.at = Instant::now();
         match hold {
             _ if live.is_empty() => {}
-            Hold::Backup(interrupt, _) => {
+            Hold::Backup(interrupt, _) | Hold::BeforeMirror(interrupt) => {
                 self.backup = Some(Backup::begin(domain, live, checkpoint.as_deref(), interrupt)?);
             }
             Hold::Overlays => {

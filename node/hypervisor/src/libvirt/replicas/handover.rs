@@ -15,7 +15,9 @@ use virt::{connect::Connect, domain::Domain};
 use super::{
     Replication,
     capture::{self, Hold},
-    merge, pause, seal,
+    merge,
+    mirror::Guest,
+    pause, seal,
     sender::Sender,
     storage, tracking, unmerged, upkeep,
 };
@@ -104,21 +106,29 @@ pub(crate) fn avoid_replica_once(replication: &Replication, manifest: &mut Manif
 }
 
 impl Sender<'_> {
-    /// Puts overlays on a running guest's disks, and makes the replica equal to the images below.
+    /// Makes the replica equal to the disks as they are now. A running guest's later writes go to overlays, unless they
+    /// are `mirrored`.
     pub(crate) fn hand_over(
         &self,
         replication: &Replication,
         assessment: &Assessment,
+        mirrored: Option<&mut Guest>,
     ) -> Result<Handover, Failure> {
         let manifest = self.manifest;
         let terms = manifest.protection.as_ref().and_then(|it| it.terms.clone());
         let terms = terms.ok_or_else(|| Failure::Refused("the VM is not protected".into()))?;
-        let (_, commit) =
-            self.send(assessment, Hold::Overlays, &Task::complete(false)).inspect_err(|_| {
-                if self.transfer.check().is_ok() && !self.channel.is_lost() {
-                    lock(&replication.failed).insert(manifest.vm);
-                }
-            })?;
+        let hold = mirrored.map_or(Ok(Hold::Overlays), |guest| {
+            let disks = manifest.items.iter().zip(&assessment.files);
+            let mut live = disks.filter(|(item, file)| file.replica && item.changing);
+            live.try_for_each(|(item, _)| guest.add(item))?;
+            Ok(Hold::BeforeMirror(self.transfer.interrupt()))
+        });
+        let sent = hold.and_then(|hold| self.send(assessment, hold, &Task::complete(false)));
+        let (_, commit) = sent.inspect_err(|_| {
+            if self.transfer.check().is_ok() && !self.channel.is_lost() {
+                lock(&replication.failed).insert(manifest.vm);
+            }
+        })?;
         let commit = commit.expect("a round that must not pause makes a recovery point");
         let named = |which: fn(&crate::preflight::FileDecision) -> bool| {
             assessment

@@ -1,6 +1,7 @@
 //! Sends one disk as its guest sees it, as far as it differs from what the destination has.
 //!
-//! A running guest gets a temporary overlay first. libvirt then mirrors only that, into the same target.
+//! The later writes of a running guest follow in the same target: from a volume in batches, and from a file through a
+//! temporary overlay that libvirt mirrors.
 
 use std::{io, ops::Range, path::Path, time::Instant};
 
@@ -18,7 +19,7 @@ use crate::{
         channel::FileChannel,
         copy::Step,
         export::{Export, Mode},
-        nbd::Context,
+        nbd::{Context, Nbd},
     },
     libvirt::{
         activity::outgoing::Transfer,
@@ -49,14 +50,25 @@ pub(crate) fn send(
         host.records.protections.note_overlays(manifest, &[item])?;
         overlay::create(domain, &[item])?;
     }
-    let export = match &item.volume {
+    let mut export = match &item.volume {
         Some(volume) => volumes::read(host, &domain.connect()?, volume)?,
         None => Export::open_chain(&host.nbd_sockets(), &[item.top()], Mode::Read(Context::Zeros))?,
     };
-    if Some(export.nbd.size()) != item.virtual_size().map(|it| it.next_multiple_of(512)) {
+    compare(manifest, item, &mut export.nbd, channel, transfer)
+}
+
+/// The same from a disk that is open.
+pub(crate) fn compare(
+    manifest: &Manifest,
+    item: &Item,
+    disk: &mut Nbd,
+    channel: &FileChannel,
+    transfer: &Transfer,
+) -> Result<(), Failure> {
+    if Some(disk.size()) != item.virtual_size().map(|it| it.next_multiple_of(512)) {
         return Err(Failure::Changed(item.name.clone()));
     }
-    let (mut disks, mut start, began) = ([Unknown(export)], Start::choose([], &[]), Instant::now());
+    let (mut disks, mut start, began) = ([Unknown(disk)], Start::choose([], &[]), Instant::now());
     start.data_bytes = manifest.data_bytes(item);
     let mut round = Round::begin(0, Task::complete(false), &[start], &mut disks)?;
     transfer.expect_blocks(start.data_bytes, item.changing);
@@ -91,23 +103,23 @@ pub(super) fn receive_file(
 }
 
 /// A disk of whose changes nothing is known.
-struct Unknown(Export);
+struct Unknown<'a>(&'a mut Nbd);
 
-impl Disk for Unknown {
+impl Disk for Unknown<'_> {
     fn size(&self) -> u64 {
-        self.0.nbd.size()
+        self.0.size()
     }
 
     fn zeros(&mut self, range: Range<u64>) -> io::Result<Vec<Range<u64>>> {
-        self.0.nbd.flagged(range)
+        self.0.flagged(range)
     }
 
     fn read(&mut self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
-        self.0.nbd.read(offset, bytes)
+        self.0.read(offset, bytes)
     }
 }
 
-impl CapturedDisk for Unknown {
+impl CapturedDisk for Unknown<'_> {
     fn changes(&mut self, _since: u64) -> Changes {
         Changes::Unknown
     }

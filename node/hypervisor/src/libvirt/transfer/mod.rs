@@ -14,6 +14,8 @@
 //!                          <-     ()
 //!   Changes, repeatedly    ->     keeps an interim recovery point, if a replica is used
 //!                          <-     ()
+//!   or Batch, repeatedly   ->     writes it to the disks of a guest that leaves its volumes
+//!                          <-     ()
 //! ```
 //!
 //! libvirt then migrates a running guest. Either side may answer with an error instead. The exchange does not decide
@@ -69,6 +71,9 @@ pub(super) struct Acceptance {
     /// Whether the destination knows the messages of `replicas::interim`.
     #[serde(default)]
     pub(crate) takes_changes: bool,
+    /// Whether it knows those of `replicas::mirror`.
+    #[serde(default)]
+    pub(crate) takes_batches: bool,
 }
 
 /// Items are given by their index in the manifest.
@@ -100,4 +105,7 @@ pub(crate) struct Finish {
     /// Whether its guest was stopped for a restart, and is to boot at the destination.
     #[serde(default)]
     pub(crate) boots: bool,
+    /// The disks whose later writes come in batches, by name and in order.
+    #[serde(default)]
+    pub(crate) mirrored: Vec<String>,
 }

@@ -65,6 +65,7 @@ pub(super) fn accept(
             mirrors_holes: decision.mirrors_holes,
             pipelines: true,
             takes_changes: true,
+            takes_batches: true,
         })))?;
         return Ok((manifest, decision, is_resumable));
     }

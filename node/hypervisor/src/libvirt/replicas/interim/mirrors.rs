@@ -24,7 +24,7 @@ const POLL: Duration = Duration::from_millis(10);
 const MARGIN_MS: u64 = 1000;
 
 /// Runs `work` while no mirror has a request in flight. `None` if the migration has not begun, or is near its end.
-pub(super) fn paused<T>(
+pub(crate) fn paused<T>(
     domain: &Domain,
     transfer: &Transfer,
     work: impl FnOnce() -> Result<T, Failure>,

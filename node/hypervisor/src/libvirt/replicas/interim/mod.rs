@@ -26,7 +26,11 @@ use lifeboat_replica::{
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::source::{Migration, send, send_again};
-pub(super) use self::source::{clean_up, is_capturing, let_go_soon};
+pub(super) use self::{
+    mirrors::paused as with_mirrors_paused,
+    overlays::{LONGEST_HOLD, close},
+    source::{CAPTURE, clean_up, is_capturing, let_go_soon},
+};
 use super::storage;
 use crate::{
     VmId,
@@ -65,7 +69,7 @@ pub(crate) enum Message {
 
 /// Comes before each piece of data. The carrier knows it from file copies, and leaves out what the mirror has sent too.
 #[derive(Serialize, Deserialize)]
-enum Piece {
+pub(super) enum Piece {
     Data(u64),
 }
 
@@ -141,14 +145,14 @@ pub(crate) fn listen_again(host: &Arc<Host>, vm: VmId) {
 }
 
 /// As the source lists them.
-fn in_order(point: &Point) -> Vec<&Held> {
+pub(super) fn in_order(point: &Point) -> Vec<&Held> {
     let mut disks = Vec::from_iter(&point.disks);
     disks.sort_by_key(|held| &held.name);
     disks
 }
 
 /// Changes are stored twice for a moment, and the migration itself writes the same blocks. Migrations go first.
-fn check_room(host: &Host, replica: &Path, bytes: u64) -> io::Result<()> {
+pub(super) fn check_room(host: &Host, replica: &Path, bytes: u64) -> io::Result<()> {
     let space = LocalFiles.space(replica)?;
     let needed = 3 * bytes + host.reserved(storage::NO_VM, space.filesystem);
     match space.spare_bytes() >= needed {

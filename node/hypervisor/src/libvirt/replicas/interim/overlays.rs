@@ -9,7 +9,6 @@ use std::{
     ops::Range,
     os::unix::net::UnixStream,
     path::{Path, PathBuf},
-    thread,
     time::{Duration, Instant},
 };
 
@@ -38,10 +37,8 @@ const PREFIX: &str = "lifeboat-interim";
 /// The bitmap that only tells whether anything has been written.
 const WITNESS: &str = "lifeboat-interim-witness";
 const COARSEST_BYTES: u64 = 1 << 30;
-const POLL: Duration = Duration::from_millis(2);
-const EXPORT_ENDS_WITHIN: Duration = Duration::from_secs(5);
 /// A held write passes soon afterwards.
-const LONGEST_HOLD: Duration = Duration::from_millis(800);
+pub(crate) const LONGEST_HOLD: Duration = Duration::from_millis(800);
 
 pub(super) struct Overlays<'a> {
     domain: &'a Domain,
@@ -99,10 +96,7 @@ impl<'a> Overlays<'a> {
 
     fn export(&mut self) -> Result<(), Failure> {
         // A connection that was lost may have left its exports.
-        let exports = execute(self.domain, "query-block-exports", json!({}))?;
-        let left =
-            items(&exports).filter_map(|it| it["id"].as_str()).filter(|it| it.starts_with(PREFIX));
-        self.remove_exports(&Vec::from_iter(left.map(String::from)))?;
+        memory_bitmaps::remove_exports(self.domain, |id| id.starts_with(PREFIX))?;
         remove_bitmaps(self.domain)?;
         self.add_bitmaps(WITNESS, COARSEST_BYTES)?;
         self.add_exports("", |_| ("allocation-depth", true.into()))?;
@@ -162,23 +156,9 @@ impl<'a> Overlays<'a> {
     fn change_period(&mut self) -> Result<Written, Failure> {
         let (suffix, name) = names_of(self.period);
         let written = flagged(&mut self.begin_period()?)?;
-        self.remove_exports(&self.exports(&suffix))?;
+        let ended = self.exports(&suffix);
+        memory_bitmaps::remove_exports(self.domain, |id| ended.iter().any(|it| it == id))?;
         self.on_bitmaps("block-dirty-bitmap-remove", &name).map(|()| written)
-    }
-
-    fn remove_exports(&self, exports: &[String]) -> Result<(), Failure> {
-        let asked = Instant::now();
-        for id in exports {
-            execute(self.domain, "block-export-del", json!({ "id": id, "mode": "hard" }))?;
-        }
-        let is_ending = |it: &Value| exports.iter().any(|id| it["id"] == **id);
-        while items(&execute(self.domain, "query-block-exports", json!({}))?).any(is_ending) {
-            if asked.elapsed() > EXPORT_ENDS_WITHIN {
-                return Err(Failure::Refused("QEMU does not end an export".into()));
-            }
-            thread::sleep(POLL);
-        }
-        Ok(())
     }
 }
 
@@ -256,11 +236,12 @@ pub(super) fn let_go(domain: &Domain) -> Result<(), Failure> {
 }
 
 /// Undoes everything. Call it when the migration has ended.
-pub(super) fn close(domain: &Domain, socket: &Path) -> Result<(), Failure> {
+pub(crate) fn close(domain: &Domain, socket: &Path) -> Result<(), Failure> {
     Throttles::of(domain)?.restore(domain)?;
     mirrors::resume(domain)?;
     // Bitmaps that a crash leaves from here on go with their overlays.
     memory_bitmaps::stop_server(domain, socket)?;
+    memory_bitmaps::remove_exports(domain, |id| id.starts_with(PREFIX))?;
     remove_bitmaps(domain)?;
     Ok(crate::files::removal::remove_all([socket])?)
 }

@@ -30,7 +30,7 @@ const EVERY: Duration = Duration::from_secs(5);
 const SPACING: u32 = 3;
 const POLL: Duration = Duration::from_millis(100);
 /// Open during a capture, and while its leftovers are removed.
-const CAPTURE: &str = "capture a migrating guest's disks";
+pub(crate) const CAPTURE: &str = "capture a migrating guest's disks";
 
 /// A live migration onto a replica.
 #[derive(Clone, Copy)]

@@ -1,0 +1,70 @@
+//! Slows down a migrating guest that writes faster than its changes can be sent.
+//!
+//! The changes go in batches, and the last one falls into the guest's downtime. So the batches must become short.
+
+use std::time::Duration;
+
+/// A batch of this size takes long only because of the link's delay.
+const FEW_BYTES: u64 = 256 << 10;
+/// No link is expected to answer sooner.
+const SHORTEST_GOAL: Duration = Duration::from_millis(500);
+const LOWEST_LIMIT: u64 = 16 << 10;
+
+/// Chooses the limit on a guest's writes.
+#[derive(Debug)]
+pub struct Brake {
+    goal: Duration,
+    previous_bytes: Option<u64>,
+    limit: Option<u64>,
+}
+
+impl Brake {
+    /// For a guest that may be paused for so long.
+    pub fn new(max_downtime: Duration) -> Self {
+        Self { goal: max_downtime.max(SHORTEST_GOAL), previous_bytes: None, limit: None }
+    }
+
+    /// A batch has taken so long. Returns whether that is short enough for a switchover.
+    pub fn note_batch(&mut self, bytes: u64, took: Duration) -> bool {
+        let is_short = took <= self.goal || bytes <= FEW_BYTES;
+        let shrinks = self.previous_bytes.replace(bytes).is_none_or(|before| bytes <= before / 2);
+        if !is_short && !shrinks {
+            let rate = (bytes as f64 / took.as_secs_f64()) as u64;
+            self.limit = Some((self.limit.unwrap_or(rate).min(rate) / 2).max(LOWEST_LIMIT));
+        } else if took <= self.goal / 2 {
+            self.limit = self.limit.map(|it| it.saturating_add(it / 8).min(1 << 40));
+        }
+        is_short
+    }
+
+    /// In bytes a second, for all of its disks together. `None` if it has needed none.
+    pub fn limit(&self) -> Option<u64> {
+        self.limit
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The batches until a short one, and the limit then. Each byte that the guest writes marks `spread` bytes.
+    fn converge(write_rate: f64, spread: f64) -> (usize, Option<u64>) {
+        let (mut brake, mut bytes, link_rate) = (Brake::new(Duration::ZERO), 1e9, 1e7);
+        let is_short = |_: &usize| {
+            let took = 0.1 + bytes / link_rate;
+            let is_short = brake.note_batch(bytes as u64, Duration::from_secs_f64(took));
+            bytes = took * spread * write_rate.min(brake.limit().map_or(f64::MAX, |it| it as f64));
+            is_short
+        };
+        ((1..100).find(is_short).expect("it converges"), brake.limit())
+    }
+
+    #[test]
+    fn only_a_guest_that_keeps_the_batches_long_is_slowed() {
+        assert_eq!(converge(3e6, 1.0).1, None);
+        for (write_rate, spread) in [(8e6, 1.0), (1e9, 1.0), (1e9, 16.0)] {
+            let (batches, limit) = converge(write_rate, spread);
+            assert!(batches < 30 && limit.is_some_and(|it| it as f64 * spread > 5e5), "{limit:?}");
+        }
+    }
+}
