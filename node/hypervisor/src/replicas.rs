@@ -231,6 +231,9 @@ pub struct Summary {
     /// The site that has the replica of those disks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site_of_replica: Option<String>,
+    /// Whether it has volumes, and its host can migrate it without an overlay on them.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub mirrors_volumes: bool,
 }
 
 /// The policy that a host has last seen a VM with.

@@ -12,7 +12,6 @@ share site.A.storage.evacuate=all a1
 virsh_at a1 "define $SHARED/db.xml; start db"
 settle
 
-has_overlay() { expect_output lifeboat-overlay virsh_at a1 dumpxml db; }
 site_up() { boot_host a1 && serve_volume a1 && await_cluster; }
 add_noise() { head -c 16M /dev/urandom >"$SHARED/noise" && guest_io "$1" db 0 "write -q -s $SHARED/noise 16M 16M" flush; } # HOST
 start_slowly() { # HOST COMMAND...
@@ -28,23 +27,22 @@ echo "== an evacuation is cancelled"
 protect_once a1 B db
 add_noise a1
 start_slowly a1 evacuate --from A --to B
-eventually has_overlay
 mark a1 db 1
-lifeboat cancel --abort
-eventually is_on_volume a1 db
+is_on_volume a1 db
 volume_has_mark a1 1
+lifeboat cancel --abort
+await_rest a1 db
 
-echo "== the source loses power while writes are in an overlay"
+echo "== the source loses power on the way"
 add_noise a1
 start_slowly a1 evacuate --from A --to B
-eventually has_overlay
 mark a1 db 2
 lifeboat_at b1 cancel
 blackout a1
 lab wan set --rate 400mbit
 lab power-on a1
 serve_volume a1
-expect_manager_refused a1 db lifeboat
+volume_has_mark a1 2
 start_daemon a1
 await_cluster
 eventually is_on_volume a1 db

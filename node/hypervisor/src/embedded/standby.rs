@@ -163,6 +163,7 @@ fn describe(described: Description) -> Option<Definition> {
         manager_name: None,
         site_of_volumes: None,
         site_of_replica: None,
+        mirrors_volumes: false,
     };
     Some(Definition {
         summary,

@@ -64,7 +64,12 @@ impl Preflight for LibvirtHypervisor {
     }
 
     fn reconfigure(&self, settings: crate::preflight::Settings) {
-        self.host.reconfigure(settings);
+        if *self.host.settings() != settings {
+            self.host.reconfigure(settings);
+            // They say which disks are volumes, and have the mappings.
+            let vms = self.host.listed.present().unwrap_or_default();
+            vms.into_iter().for_each(|vm| self.replication.note_event(vm));
+        }
     }
 
     fn check_records(&self) -> Vec<Finding> {

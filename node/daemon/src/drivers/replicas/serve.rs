@@ -43,6 +43,7 @@ impl Service {
                     keeps: files::blocking(move || kept.hosts()).await?,
                     holdings: self.holdings(),
                     knows_all_terms: true,
+                    mirrors_volumes: !config.hypervisor.direct,
                     tests,
                     unprotected,
                     protects_all: self.protects_all.load(Relaxed),

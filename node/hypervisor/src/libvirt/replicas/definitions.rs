@@ -68,6 +68,7 @@ pub(super) fn describe(
         digest: String::new(),
         manager_name: manager::name(xml::parse(&text)?.root_element()).map(Into::into),
         site_of_volumes: manifest.site_of_volumes().map(Into::into),
+        mirrors_volumes: manifest.site_of_volumes().is_some(),
         site_of_replica: manifest
             .site_of_volumes()
             .and_then(|_| Some(host.records.protections.get(manifest.vm)?.terms?.site)),

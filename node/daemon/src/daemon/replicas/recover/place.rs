@@ -241,8 +241,10 @@ impl<'a> Recovery<'a> {
     fn ranked(&self, vm: &Lost) -> Vec<&'a NodeView> {
         let summary = vm.kept.as_ref().map(|kept| &kept.summary);
         let hosts = self.targets(vm);
-        // A VM that was leaving has its last writes in an overlay, and only its replica may have those.
-        let site = summary.filter(|_| !self.listings(vm.id).any(is_migrating));
+        // A migration with release 0.3.0, or a direct one, keeps the last writes in an overlay. Only the replica may have those.
+        let lacks_overlay = summary.is_some_and(|it| it.mirrors_volumes)
+            && self.reports.values().all(|it| it.mirrors_volumes);
+        let site = summary.filter(|_| lacks_overlay || !self.listings(vm.id).any(is_migrating));
         let site = site.and_then(|it| it.site_of_volumes.as_ref());
         let candidate = |host: &NodeView| {
             let mut candidate = self.candidate(vm, host);
