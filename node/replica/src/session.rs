@@ -156,6 +156,11 @@ impl Session {
         self.behind.is_some()
     }
 
+    /// Whether its rounds should keep out of the way of running VMs, because it is off and has much to send.
+    pub fn is_background(&self, is_off: bool, point_ms: Option<u64>) -> bool {
+        is_off && (point_ms.is_none() || self.is_behind())
+    }
+
     /// The age of the replica's data. A time in the future counts as none, so a clock that was set back stops no round.
     pub fn age(&self, now_ms: u64, facts: &Facts<'_>) -> Option<Duration> {
         let confirmed = self.confirmed.filter(|(point, _)| Some(*point) == facts.point_ms);

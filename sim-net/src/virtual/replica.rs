@@ -111,6 +111,10 @@ impl Replica {
         self.round.is_some()
     }
 
+    pub(crate) fn is_background(&self, is_off: bool) -> bool {
+        self.session.is_background(is_off, self.stored.point_ms)
+    }
+
     pub(crate) fn is_to_be_verified(&self, now: u64) -> bool {
         self.stored.verification.is_due(ms(now))
     }

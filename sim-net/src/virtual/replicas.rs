@@ -9,6 +9,7 @@ use lifeboat_protocol::{
 
 use super::{
     SECOND, World,
+    hypervisor::Place,
     moves::{Demand, STEP},
     replica::Replica,
     scenario::Protection,
@@ -160,7 +161,10 @@ impl World {
                     && self.path(at, host)
                     && ends.iter().all(|it| it.daemon.is_some() && it.awake(now).is_some());
                 let [due_in, overdue] = self.replicas.all[index].poll(now, answers);
-                jobs.push(Job::new(vm, self.hosts[at].id, due_in).overdue_by(overdue));
+                let mut job = Job::new(vm, self.hosts[at].id, due_in);
+                let is_off = self.hosts[host].hypervisor.place(vm) == Some(Place::ShutOff);
+                job.is_background = self.replicas.all[index].is_background(is_off);
+                jobs.push(job.overdue_by(overdue));
             }
         }
         let one = &mut self.hosts[host];

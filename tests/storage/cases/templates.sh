@@ -57,9 +57,22 @@ expect_well b1
 move b1 a1 spare web gold
 expect_well a1
 
+echo "== a template whose clones are not protected is overwritten"
+image a1 "$IMAGES/silver.qcow2"
+overlay a1 "$IMAGES/trial.qcow2" "$IMAGES/silver.qcow2"
+for vm in silver trial; do define a1 $vm --disk "$IMAGES/$vm.qcow2"; done
+silver=$(checksum a1 "$IMAGES/silver.qcow2")
+eventually lists a1 trial a1
+plan
+protect_once a1 B silver
+virsh_at a1 undefine trial
+on a1 sh -c "rm $IMAGES/trial.qcow2 && qemu-img create -q -f qcow2 $IMAGES/silver.qcow2 32M"
+protect silver
+expect_equal "the kept template" "$(checksum b1 "$(on b1 find "$IMAGES" -name 'silver*.lifeboat-kept-*')")" "$silver"
+
 echo "== the site is lost"
 lose b1 a1
-recover_at b1 --from A
+recover_at b1 --from A gold web spare
 expect_runs_with b1 web $byte
 for vm in gold spare; do expect_state b1 $vm 'shut off'; done
 expect_equal "the template" "$(checksum b1 "$IMAGES/gold.qcow2")" "$gold"

@@ -8,7 +8,7 @@ load_hooks
 nbd_volume a2 64 4
 volume_xml db
 virsh_at a1 "define $SHARED/db.xml; start db"
-join_cluster
+ALLOW='features = ["disk:network"]' join_cluster
 share site.A.storage.evacuate=all a1 a2 b1
 protect_once a1 B db
 eventually on a2 grep -q site_of_replica /var/lib/lifeboat/kept/a1/index.json

@@ -8,11 +8,15 @@ export ALLOW='features = ["disk:network"]'
 nbd_volume a1 32 24
 ISO=${VOLUME_FILE%/*}/iso.raw
 image a1 "$ISO" 8M 7
-lab spawn a1 iso -- qemu-nbd --persistent --shared 16 --read-only -p 10810 -f raw -x iso "$ISO"
-eventually on a1 qemu-img info nbd://a1:10810/iso
+serve_iso() {
+    lab spawn a1 iso -- qemu-nbd --persistent --shared 16 --read-only -p 10810 -f raw -x iso "$ISO"
+    eventually on a1 qemu-img info nbd://a1:10810/iso
+}
+serve_iso
 volume_xml db "<disk type='network' device='cdrom'><source protocol='nbd' name='iso'><host name='a1' port='10810'/></source>
     <target dev='hdc' bus='ide'/></disk>"
 virsh_at a1 define "$SHARED/db.xml"
+load_hooks
 join_cluster
 share site.A.storage.evacuate=all a1 b1
 
@@ -50,6 +54,18 @@ on a1 qemu-io -f raw -c 'write -q -P 2 8M 1M' "$VOLUME"
 protect db
 replica_has_mark 2
 expect_nothing on b1 find "$IMAGES" -name '*.lifeboat-kept-*'
+
+echo "== a run that a power cut ends at once"
+settle
+stop_daemon a1
+virsh_at a1 start db
+mark a1 db 5
+blackout a1
+lab power-on a1
+serve_volume a1
+serve_iso
+start_daemon a1
+eventually replica_has_mark 5
 
 echo "== removing the setting drops no replica"
 lifeboat config unset site.A.storage.evacuate

@@ -127,7 +127,7 @@ impl Sessions {
                 is_grouped: !terms.together.is_empty()
                     && one.last.is_some()
                     && !session.is_behind(),
-                is_background: one.is_off && (one.last.is_none() || session.is_behind()),
+                is_background: session.is_background(one.is_off, facts.point_ms),
             });
         }
         for (one, terms, facts) in &current {

@@ -182,6 +182,7 @@ fn plan(
 ) -> Result<Plan, Failure> {
     let point = replica.point.as_ref();
     let with_disks = point.filter(|point| !point.disks.is_empty());
+    let with_data = with_disks.or(point.filter(|it| !it.described.manifest.templates().is_empty()));
     let is_point_newer = kept.as_ref().is_some_and(|it| it.predates_point);
     let offers = kept.as_ref().map(|it| it.device_state.clone()).unwrap_or_default();
     let mut kept = kept.map(Described::from_definition).transpose()?;
@@ -287,7 +288,7 @@ fn plan(
     let interim_age_ms = migration.and_then(|_| host.activity.incoming.interim_age_ms(vm));
     let prospect = Prospect {
         summary: described.summary.clone(),
-        data_age_ms: interim_age_ms.or(with_disks.map(|it| it.age_ms(now_ms()))),
+        data_age_ms: interim_age_ms.or(with_data.map(|it| it.age_ms(now_ms()))),
         quiesced: interim_age_ms.is_none() && with_disks.is_some_and(|point| point.quiesced),
         findings,
         migration,

@@ -26,8 +26,14 @@ use crate::{
     },
 };
 
-/// Puts new read-only files in place. No other VM can use them until [`keep`].
-pub(super) fn begin(host: &Host, vm: VmId, files: Vec<Ready<'_>>) -> io::Result<()> {
+/// Puts new read-only files in place. No other VM can use them until [`keep`]. The earlier version of one of the
+/// `templates` may be the last copy of that disk, so it stays.
+pub(super) fn begin(
+    host: &Host,
+    vm: VmId,
+    files: Vec<Ready<'_>>,
+    templates: &[&Path],
+) -> io::Result<()> {
     let mut replica = host.target(vm).replica();
     let provenance = &host.records.provenance;
     for Ready { path, occupant, staged, origin, .. } in files {
@@ -35,7 +41,8 @@ pub(super) fn begin(host: &Host, vm: VmId, files: Vec<Ready<'_>>) -> io::Result<
         check_unchanged(&path, occupant)?;
         let aside = paths::sibling(&path, ".", ".lifeboat-replaced");
         let mut replacement = Replacement::default();
-        (replacement.aside, replacement.is_own) = (aside.clone(), occupant.own);
+        replacement.aside.clone_from(&aside);
+        replacement.is_own = occupant.own && !templates.contains(&path.as_path());
         (replacement.old_origin, replacement.new_origin) = (provenance.get(&path)?, origin);
         replica.replaced.insert(path.clone(), replacement);
         let point =

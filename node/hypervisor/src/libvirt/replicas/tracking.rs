@@ -124,6 +124,10 @@ pub fn remove_bitmaps(state_dir: &Path, definition: &str, is_starting: bool) -> 
     let record =
         lifeboat_store::read::<Protection>(&state_dir.join(format!("protected/{vm}.json")));
     let record = record.ok().flatten().unwrap_or_default();
+    if is_starting && record.terms.is_some() {
+        // The bitmaps are dealt with all the same.
+        let _ = super::idle::note_start(domain.text_at("name").unwrap_or_default());
+    }
     if !is_starting && record.stopped_run().is_some() && !has_snapshot(record.images(false)) {
         return Ok(());
     }

@@ -203,7 +203,9 @@ pub(crate) fn obtain_all<'a>(
     seed::take_over(host, manifest, decision)?;
     let mut ready = receiver.obtain_files()?;
     if manifest.is_round() {
-        replacement::begin(host, manifest.vm, std::mem::take(&mut ready))?;
+        let templates = update.decided().filter(|(item, _)| item.is_template);
+        let templates = Vec::from_iter(templates.filter_map(|(_, action)| action.path()));
+        replacement::begin(host, manifest.vm, std::mem::take(&mut ready), &templates)?;
     }
     channel.send(&Request::Replicate)?;
     Ok((ready, update.receive()?))
