@@ -14,7 +14,7 @@ from .step import Kind, Step
 
 PREVIOUS_RELEASE = "224fcb66"
 LAB_PARTS = 4
-CASE_PARTS = {"power-cut-sweep": "KINDS"}
+CASE_PARTS = {"power-cut-sweep": "KINDS", "random-lives": "SEED"}
 """The cases that take too long for one step. Each word of this variable's default is a step of its own."""
 CARGO = "--locked --release --package lifeboat-features"
 WITH_LIBVIRT = "--features lifeboat-features/libvirt"
@@ -102,7 +102,7 @@ def _lab(project: Project) -> Iterator[Step]:
     yield _step("lab:driver", Kind.TIMED, "tests/lab/driver-test", "build:libvirt-tests", DRIVER_TESTS=driver)
     yield _step("lab:old-libvirt", Kind.TIMED, "tests/lab/old-libvirt", "build:libvirt")
     yield _step("stock:evacuation", Kind.TIMED, "tests/stock/test", "build:libvirt", lock="stock")
-    for name in ["power-cut", "nfs", "failover", "selinux"]:
+    for name in ["power-cut", "nfs", "failover", "life", "selinux"]:
         yield _step(f"stock:{name}", Kind.TIMED, f"tests/stock/test --{name}", "build:libvirt", lock="stock")
 
 

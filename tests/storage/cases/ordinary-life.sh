@@ -22,7 +22,12 @@ serve_volumes() {
         eventually on a1 qemu-img info "nbd://$STORAGE:${PORT[$vm]}/data"
     done
 }
-power_off() { shut_down "$1" poweroff; }
+power_off() {
+    begin_shutdown "$1" poweroff
+    [[ -z ${2:-} ]] || virsh_at "$1" "${2//$'\n'/;}" >/dev/null
+    stop_guests "$1" 1
+    end_shutdown "$1"
+}
 power_on() { boot_host "$1"; }
 reboot_host() { shut_down "$1" reboot && boot_host "$1"; }
 cut_power() {

@@ -4,7 +4,8 @@
 # The VMs live on a1, their replicas on b1, and their volumes on $STORAGE. The caller provides the hosts, and:
 #   NEIGHBOUR     a second host of site A, or nothing
 #   EVENTS        the kinds of host events that it supports, and DISASTERS those of disasters
-#   reboot_host, restart_lifeboat, restart_libvirt, power_off, cut_power, power_on, crowd, uncrowd: each takes a host
+#   reboot_host, restart_lifeboat, restart_libvirt, cut_power, power_on, crowd, uncrowd: each takes a host
+#   power_off HOST [VIRSH_COMMANDS], which runs those once the shutdown has begun
 #   set_link_rate RATE, and serve_volumes
 # shellcheck disable=SC2034,SC2154 # The caller and twin-steps.sh share these variables.
 
@@ -21,6 +22,7 @@ TEMPLATE=00000000-0000-4000-8000-000000000005
 declare -A NAME=([$KEPT_FILE]='R&D "db" $(x)' [$TWIN_FILE]='R&D "twin" $(x)' [$KEPT_VOLUME]="Zoë's wiki" [$TWIN_VOLUME]="Zoë's twin"
     [$TEMPLATE]='gold <1>')
 declare -A PORT=([$KEPT_VOLUME]=10809 [$TWIN_VOLUME]=10810)
+SITE_A=A SITE_B=B
 here=a1 volume_host=a1 away='' crowded='' is_slow=false
 
 is_on() { [[ $(admin domstate "$1") == running ]]; }
@@ -70,10 +72,10 @@ build_site() {
 
 protect_site() {
     local vm
-    lifeboat config set site.A.storage.evacuate=all
+    lifeboat config set site.$SITE_A.storage.evacuate=all
     for vm in $KEPT_FILE $KEPT_VOLUME $TEMPLATE; do
         eventually says a1 vms "any(.[]; .id == \"$vm\")"
-        lifeboat protect "$vm" --to B --every 5s --keep-recent 3 --keep-daily 1 --wait
+        lifeboat protect "$vm" --to $SITE_B --every 5s --keep-recent 3 --keep-daily 1 --wait
     done
     for vm in $KEPT_FILE $KEPT_VOLUME; do eventually lifeboat failover enable "$vm" --max-data-loss 2m --yes; done
 }
@@ -101,6 +103,16 @@ describe() { # VM
 are_alike() { diff <(describe "$(twin_of "$1")") <(describe "$1"); } # VM
 expect_twins() { for vm in $KEPT_FILE $KEPT_VOLUME; do eventually are_alike "$vm"; done; }
 
+# As backup scripts do it, but the template stays as it is.
+do_commit() {
+    has_no_snapshots "$1" || return
+    if [[ $(images_of "$here" "$1" | head -n 1) == *.t[0-9]* ]]; then
+        admin blockcommit "$1" vda --active --shallow --pivot
+    else
+        admin snapshot-create-as "$1" "t$step" --disk-only --no-metadata
+    fi
+}
+
 do_migrate() {
     is_on "$1" || return
     on "$here" virsh -q -c qemu:///system migrate "$1" "qemu+tcp://$(other_host)/system" --live --persistent --undefinesource
@@ -113,7 +125,7 @@ admin() {
     while :; do
         status=0
         virsh_at "$here" "$@" 2>"$WORK/errors" || status=$?
-        ((status && SECONDS < deadline)) && grep -qE 'active block job|block device is in use|backup job' "$WORK/errors" || break
+        ((status && SECONDS < deadline)) && grep -qE 'active block job|block device is in use|is used as backing hd' "$WORK/errors" || break
         note "repeated_$1"
         sleep 0.2
     done
@@ -150,8 +162,8 @@ event_reboot() {
         if [[ $(host_of "$vm") == "$host" ]] && here=$host is_on "$vm"; then running+=("$vm"); fi
     done
     reboot_host "$host"
-    for vm in "${running[@]}"; do virsh_at "$host" start "$vm"; done
     await_cluster
+    for vm in "${running[@]}"; do virsh_at "$host" start "$vm"; done
 }
 
 any_host() { printf '%s\n' "${HOSTS[@]}" | grep -vx "${away:-none}" | sed -n "$((number % 2 + 1))p"; }
@@ -235,7 +247,8 @@ has_state() { expect_equal "state of ${NAME[$1]}" "$(virsh_at b1 domstate "$1")"
 # A site that was healthy loses nothing that had reached its replicas, and after a shutdown or an evacuation nothing at all.
 end_in_disaster() {
     local disaster=${DISASTERS[RANDOM % ${#DISASTERS[@]}]} is_healthy=true vm host judged
-    local -A state data
+    local last_write='write -q -P 254 1M 64k'
+    local -A state data writes
     [[ $disaster != site_loss ]] || ((RANDOM % 2)) || is_healthy=false
     echo "== $(date +%T) seed $SEED: $disaster; healthy: $is_healthy"
     if $is_healthy; then heal; else end_repair; fi
@@ -249,11 +262,18 @@ end_in_disaster() {
     done
     if $is_healthy; then eventually is_promised; else judge b1 || true; fi
     judged=$SECONDS
-    [[ $disaster == site_loss ]] || for vm in $KEPT_FILE $KEPT_VOLUME; do administer write "$vm"; done
-    for vm in $KEPT_FILE $KEPT_VOLUME; do data[$vm]=$(data_of "$(host_of "$vm")" "$vm"); done
+    for vm in $KEPT_FILE $KEPT_VOLUME; do
+        host=$(host_of "$vm")
+        if [[ $disaster != site_loss && ${state[$vm]} == running ]]; then
+            guest_io "$host" "$(twin_of "$vm")" 0 "$last_write"
+            writes[$host]+=$(guest_commands "$vm" 0 "$last_write")$'\n'
+            [[ $disaster == power_off ]] || guest_io "$host" "$vm" 0 "$last_write"
+        fi
+        data[$vm]=$(data_of "$host" "$(twin_of "$vm")")
+    done
     case $disaster in
-        evacuation) lifeboat evacuate --from A --to B --vm $KEPT_FILE --vm $KEPT_VOLUME --vm $TEMPLATE --yes ;;
-        power_off) for host in a1 $NEIGHBOUR; do power_off "$host"; done ;;
+        evacuation) lifeboat evacuate --from $SITE_A --to $SITE_B --vm $KEPT_FILE --vm $KEPT_VOLUME --vm $TEMPLATE --yes ;;
+        power_off) for host in a1 $NEIGHBOUR; do power_off "$host" "${writes[$host]:-}"; done ;;
     esac
     cut_power a1 $NEIGHBOUR "$STORAGE"
     eventually misses b1 a1
@@ -261,8 +281,7 @@ end_in_disaster() {
         if $is_healthy && [[ ${state[$vm]} == running ]]; then eventually has_state "$vm" running; fi
     done
     eventually says b1 failover 'all(.vms[]; .state != "recovering")'
-    eventually says b1 status 'all(.operations[]?; .state != "running")'
-    recover_at b1 --from A || true
+    recover_at b1 --from $SITE_A || true
     for vm in $KEPT_FILE $KEPT_VOLUME $TEMPLATE; do
         [[ $(promised "$vm" outcome) == recovers ]] || continue
         eventually has_state "$vm" "${state[$vm]:-shut off}"

@@ -105,7 +105,11 @@ impl Driver {
         let unavailable = |why| problem!(WatchdogUnavailable, "{me} cannot hold leases: {why}");
         self.show(Topic::Guard, obstacle.as_ref().filter(|_| matters).map(unavailable));
         *lock(&self.obstacle) = Some(obstacle);
-        let unleased = |node: &Node, now| node.lease_report().unleased(now).len();
+        // After a boot, the first lease takes a moment.
+        let is_new = self.opened_at.elapsed() < settings.lease / 3;
+        let unleased = move |node: &Node, now| {
+            if is_new { 0 } else { node.lease_report().unleased(now).len() }
+        };
         let lost = |count| {
             problem!(
                 LeaseLost,

@@ -55,6 +55,7 @@ pub(crate) struct Driver {
     granting: tokio::sync::Mutex<()>,
     fencing: fencing::Switched,
     new_shutdown: tokio::sync::Notify,
+    opened_at: tokio::time::Instant,
 }
 
 impl Driver {
@@ -82,6 +83,7 @@ impl Driver {
             granting: tokio::sync::Mutex::default(),
             fencing: fencing::Switched::default(),
             new_shutdown: tokio::sync::Notify::new(),
+            opened_at: tokio::time::Instant::now(),
         }))
     }
 
