@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lifeboat_protocol::{
-    failover::Stage,
+    failover::{Shutdown, Stage},
     leases::{OptIn, Settings},
 };
 
@@ -41,6 +41,11 @@ pub(super) enum Order {
     LoseSite(Place),
     BootSite(Place),
     WipeArbiter,
+    /// The host tells those that it reaches, and loses power. It stays off until it is booted.
+    ShutDown {
+        host: Name,
+        is_reboot: bool,
+    },
     Set(Name, Change),
     Heal,
 }
@@ -78,6 +83,7 @@ impl World {
                 self.restart_arbiters(true);
                 self.leases_mut().history.takeover = None;
             }
+            Order::ShutDown { host, is_reboot } => self.shut_down(host, is_reboot)?,
             Order::Set(host, change) => self.change_settings(host, change)?,
             Order::Heal => self.heal_leases(),
         }
@@ -98,6 +104,19 @@ impl World {
             | Command::DeclareDead(host) => !self.is_hung(host),
             _ => !self.names().any(|it| self.is_hung(it) && self[it].runs()),
         }
+    }
+
+    fn shut_down(&mut self, host: Name, is_reboot: bool) -> Option<()> {
+        require(!self.is_hung(host))?;
+        let incarnation = self[host].daemon.as_ref()?.incarnation();
+        for other in Vec::from_iter(self.others(host).filter(|it| self.talks_to(host, *it))) {
+            let has_replica = self[other].replica.as_ref().is_some_and(|(from, _)| *from == host);
+            let loss = self.now.since(self.at(other).watch.replica_at);
+            let stopped = Vec::from_iter((has_replica && self[host].runs()).then_some((VM, loss)));
+            let shutdown = Shutdown::new(incarnation, is_reboot, stopped);
+            self.call(other, |node| node.note_shutdown(host.id(), shutdown));
+        }
+        require(self.run_command(Command::Shared(Action::PowerCut(host))))
     }
 
     fn at_site(&mut self, place: Place, action: fn(Name) -> Action) -> Option<()> {

@@ -283,6 +283,38 @@ fn a_rebooted_host_starts_its_vm_again() {
 }
 
 #[test]
+fn a_host_that_reboots_is_neither_fenced_nor_relieved_of_its_vm_until_it_is_overdue() {
+    for terms in [SHORT, FENCED] {
+        let mut world = world(terms);
+        world.give(&[ShutDown { host: A1, is_reboot: true }], 170);
+        world.expect(&[]);
+        let mut overdue = world.clone();
+        world.give(&[Plain(Shared(Boot(A1)))], 10);
+        world.expect(&[A1]);
+        overdue.give(&[], 40);
+        overdue.expect(&[B1]);
+    }
+}
+
+#[test]
+fn the_loss_after_a_shutdown_ends_with_the_guest_and_not_with_the_last_host() {
+    let mut world = world(SHORT);
+    world.give(&[ShutDown { host: A1, is_reboot: true }], 150);
+    world.give(&[LoseSite(A)], 60);
+    world.expect(&[B1]);
+}
+
+#[test]
+fn what_a_host_said_at_its_shutdown_ends_with_its_return() {
+    let mut world = world(SHORT);
+    world.give(&[ShutDown { host: A1, is_reboot: true }], 20);
+    world.give(&[Plain(Shared(Boot(A1)))], 20);
+    world.give(&[lasting(NoRounds)], 90);
+    world.give(&[LoseSite(A)], 20);
+    assert!(world.has_mark(Mark::TooOld), "{:#?}", world.trace);
+}
+
+#[test]
 fn the_checks_find_planted_flaws() {
     let cases = [
         (Flaw::IgnoresMustStop, SHORT, lasting(Isolated(A)), Rule::TrueExcuses),

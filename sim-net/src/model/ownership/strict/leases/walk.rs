@@ -145,6 +145,7 @@ fn draw(world: &World, random: &mut SplitMix, omitted: u64) -> Order {
         (20, plain(Command::DeclareDead(host))),
         (6, plain(Command::Reinstall(host))),
         (1, Order::Heal),
+        (2 + 10 * has_vm, Order::ShutDown { host, is_reboot: either }),
     ];
     let chosen = optional.into_iter().enumerate().filter(|(kind, _)| omitted >> kind & 1 == 0);
     let all = Vec::from_iter(essential.into_iter().chain(chosen.map(|(_, it)| it)));
