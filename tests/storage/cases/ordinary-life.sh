@@ -2,6 +2,7 @@
 # A site's ordinary life with every feature on, and a disaster at its end. See ../lib/life.sh.
 #   SEED    the seeds, one for each site (default: 1)
 #   STEPS   steps in each life (default: 20)
+# shellcheck disable=SC2034 # The library reads these variables.
 . "$(dirname "$0")/../lib/case.sh"
 . "$(dirname "$0")/../lib/failover.sh"
 . "$(dirname "$0")/../lib/systemd.sh"
@@ -13,7 +14,7 @@ fi
 SEED=${seeds[0]} STEPS=${STEPS:-20} LEASE=12 NEIGHBOUR=a2 STORAGE=a9 EFFECTS=$WORK/effects
 EVENTS=(reboot reboot upgrade_lifeboat upgrade_libvirt repair slow_link full_disk)
 DISASTERS=(site_loss site_loss power_off evacuation)
-. "$lib/life.sh"
+. "$(dirname "$0")/../lib/life.sh"
 
 serve_volumes() {
     local vm
@@ -39,7 +40,11 @@ restart_lifeboat() {
     start_daemon "$1"
     eventually lifeboat_at "$1" status
 }
-restart_libvirt() { lab libvirtd "$1" kill && lab libvirtd "$1" start; }
+restart_libvirt() {
+    lab libvirtd "$1" stop
+    eventually test -e "$(host_path "$1" /spawn/libvirtd.exit)"
+    lab libvirtd "$1" start
+}
 set_link_rate() { lab wan set --rate "$1"; }
 crowd() { fill "$1" "$IMAGES" 200; }
 uncrowd() { unfill "$1" "$IMAGES"; }

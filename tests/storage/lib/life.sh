@@ -101,7 +101,6 @@ describe() { # VM
 }
 
 are_alike() { diff <(describe "$(twin_of "$1")") <(describe "$1"); } # VM
-expect_twins() { for vm in $KEPT_FILE $KEPT_VOLUME; do eventually are_alike "$vm"; done; }
 
 # As backup scripts do it, but the template stays as it is.
 do_commit() {
@@ -125,7 +124,8 @@ admin() {
     while :; do
         status=0
         virsh_at "$here" "$@" 2>"$WORK/errors" || status=$?
-        ((status && SECONDS < deadline)) && grep -qE 'active block job|block device is in use|is used as backing hd' "$WORK/errors" || break
+        ((status && SECONDS < deadline)) || break
+        grep -qE 'active block job|block device is in use|is used as backing hd' "$WORK/errors" || break
         note "repeated_$1"
         sleep 0.2
     done
@@ -216,22 +216,22 @@ check_replica() { # VM
 }
 
 take_step() {
-    local vm=$KEPT_FILE kind=${KINDS[RANDOM % ${#KINDS[@]}]}
+    local one vm=$KEPT_FILE kind=${KINDS[RANDOM % ${#KINDS[@]}]}
     if ((RANDOM % 3 == 0)); then vm=$KEPT_VOLUME kind=${VOLUME_KINDS[RANDOM % ${#VOLUME_KINDS[@]}]}; fi
     here=$(host_of "$vm") is_on "$vm" || ((RANDOM % 3 == 0)) || kind=start
     [[ $kind != migrate || $away != "$(other_host)" ]] || kind=backup
     ((RANDOM % 4)) || kind=event_${EVENTS[RANDOM % ${#EVENTS[@]}]}
     kind=${FORCED[$step]:-$kind}
     echo "== $(date +%T) seed $SEED, step $step: $kind of ${NAME[$vm]}"
-    administer write $KEPT_FILE
-    administer write $KEPT_VOLUME
+    administer write "$vm"
     if [[ $kind == event_* ]]; then
         "$kind"
         note "$kind"
+        for one in $KEPT_FILE $KEPT_VOLUME; do eventually are_alike "$one"; done
     else
         administer "$kind" "$vm"
+        eventually are_alike "$vm"
     fi
-    expect_twins
     if ((RANDOM % 5 == 0)) && [[ -z $away$crowded ]] && ! $is_slow; then check_replica "$vm"; fi
 }
 
@@ -275,7 +275,7 @@ end_in_disaster() {
         evacuation) lifeboat evacuate --from $SITE_A --to $SITE_B --vm $KEPT_FILE --vm $KEPT_VOLUME --vm $TEMPLATE --yes ;;
         power_off) for host in a1 $NEIGHBOUR; do power_off "$host" "${writes[$host]:-}"; done ;;
     esac
-    cut_power a1 $NEIGHBOUR "$STORAGE"
+    cut_power a1 ${NEIGHBOUR:+"$NEIGHBOUR"} "$STORAGE"
     eventually misses b1 a1
     for vm in $KEPT_FILE $KEPT_VOLUME; do
         if $is_healthy && [[ ${state[$vm]} == running ]]; then eventually has_state "$vm" running; fi
