@@ -221,6 +221,8 @@ pub(crate) fn name_volume_by_path(
 }
 
 /// Puts a qcow2 `file` on top of the disk that has the same target and image as `live`, if there is one.
+///
+/// The result names the backing images that `live` names. Once a definition names one, AppArmor denies those that it omits.
 pub(crate) fn add_top_image<'l>(
     text: &str,
     live: Node<'l, 'l>,
@@ -234,6 +236,7 @@ pub(crate) fn add_top_image<'l>(
         }
         let (kind, format) = (disk.attribute_node("type")?, driver.attribute_node("type")?);
         let below = disk.first("backingStore");
+        let in_use = live.first("backingStore").filter(|it| it.first("source").is_some());
         let policy = source.attribute_node("startupPolicy").map_or("", |it| &text[it.range()]);
         let chain = format!(
             "<source file='{}' {policy}/><backingStore type='{}'><format type='{}'>{}</format>{}{}</backingStore>",
@@ -246,7 +249,7 @@ pub(crate) fn add_top_image<'l>(
             } else {
                 xml::source_text(source).into()
             },
-            below.map_or("", xml::source_text),
+            below.map(xml::source_text).or(in_use.map(xml::source_text)).unwrap_or_default(),
         );
         let mut edits = vec![
             (kind.range_value(), "file".into()),
@@ -257,6 +260,18 @@ pub(crate) fn add_top_image<'l>(
             below.into_iter().chain(disk.first("auth")).map(|it| (it.range(), String::new())),
         );
         Some(edits)
+    })
+}
+
+/// Gives a disk the `chain` of `<backingStore>` elements, unless it has one.
+pub(crate) fn name_backing_images(
+    text: &str,
+    target: &str,
+    chain: &str,
+) -> Result<String, Failure> {
+    edit_disk(text, target, |disk| {
+        let end = disk.first("source")?.range().end;
+        disk.first("backingStore").is_none().then(|| vec![(end..end, chain.to_owned())])
     })
 }
 
@@ -457,6 +472,21 @@ mod tests {
             top.to_str()
         );
         assert_eq!(drop_top_image(&added, "vda").unwrap(), live);
+    }
+
+    #[test]
+    fn a_definition_with_an_overlay_names_all_images_of_a_clone() {
+        let inactive = "<domain><devices><disk type='file'><driver type='qcow2'/>\
+             <source file='/clone'/><target dev='vda'/></disk></devices></domain>";
+        let gold = "<backingStore type='file'><source file='/gold'/><backingStore/></backingStore>";
+        let live = name_backing_images(inactive, "vda", gold).unwrap();
+        let document = xml::parse(&live).unwrap();
+        let disk = document.root_element().first("devices/disk").unwrap();
+
+        let added = add_top_image(inactive, disk, Path::new("/top")).unwrap();
+        let document = xml::parse(&added).unwrap();
+        let third = "devices/disk/backingStore/backingStore/source";
+        assert_eq!(document.root_element().attribute_at(third, "file"), Some("/gold"));
     }
 
     #[test]

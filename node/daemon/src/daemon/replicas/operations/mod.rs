@@ -302,8 +302,12 @@ async fn carry_out(operation: &Arc<Operation>, service: &Service, client: &Clien
         }
     }
     operation.end().await;
-    let state = operation.info(&client.config().name).state;
-    service.notify(NoticeKind::Member, format!("{name} has ended: {}", state.name()));
+    let OperationInfo { id, state, .. } = operation.info(&client.config().name);
+    let mut text = format!("{name} has ended: {}", state.name());
+    if state == State::Failed {
+        text += &format!("; `lifeboat report {id}` shows why");
+    }
+    service.notify(NoticeKind::Member, text);
 }
 
 /// To a daemon that has just started, every host seems lost. Returns once those that are up have been heard.
