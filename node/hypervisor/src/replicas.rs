@@ -126,6 +126,9 @@ pub struct Protected {
     /// Whether the VM is shut off. Other hosts are not told.
     #[serde(skip)]
     pub is_off: bool,
+    /// Whether its disk has become the backing image of another VM, whose replica has to wait for this VM's next round.
+    #[serde(skip)]
+    pub is_new_template: bool,
 }
 
 /// A recovery point since which its VM has not changed.

@@ -105,6 +105,9 @@ impl Sessions {
         let (mut due, mut checks) = (Vec::new(), BTreeMap::<String, Check>::new());
         for (one, terms, facts) in &current {
             let Entry { session, is_new, .. } = all.entry(one.vm).or_default();
+            if one.is_new_template && !session.is_requested() {
+                session.request(false);
+            }
             if let Some(bytes) = one.pending_bytes {
                 session.note_left(now_ms, bytes);
             }

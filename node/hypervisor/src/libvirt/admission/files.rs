@@ -246,6 +246,7 @@ impl Destination<'_> {
             .map(|user| user.vm)
             .chain(item.is_own().then_some(self.manifest.vm));
         let related = writers.all(|writer| match origin {
+            _ if !item.writable && self.earlier.read.contains(&own.resolved) => true,
             Some(Origin::CopyOf { source, .. }) => *source == theirs.stamp,
             Some(Origin::LeftBy(vm)) => *vm == writer,
             Some(Origin::Pending { .. }) | None => false,

@@ -91,6 +91,8 @@ pub(super) struct Earlier {
     pub(super) seeding: BTreeSet<VmId>,
     /// The disks that this host has kept when the VM was recovered elsewhere.
     pub(super) kept_disks: BTreeSet<PathBuf>,
+    /// See [`Host::images_read_by`].
+    pub(super) read: BTreeSet<PathBuf>,
 }
 
 impl Earlier {
@@ -103,8 +105,9 @@ impl Earlier {
         };
         let seeding = replicas.vms().into_iter().filter(is_seeding).collect();
         let kept_disks = retired::disks(&host.config.definitions, vm, pools);
+        let read = host.images_read_by(vm);
         let Some(own) = replicas.get(vm) else {
-            return Self { seeding, kept_disks, ..Self::default() };
+            return Self { seeding, kept_disks, read, ..Self::default() };
         };
         let from = own.source.map(|terms| terms.host);
         let is_neighbour = |other: &VmId| {
@@ -115,6 +118,7 @@ impl Earlier {
         Self {
             seeding,
             kept_disks,
+            read,
             files: &own.needs | &own.needed,
             neighbours: replicas.vms().into_iter().filter(is_neighbour).collect(),
         }

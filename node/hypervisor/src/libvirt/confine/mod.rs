@@ -16,6 +16,7 @@ pub(super) mod rpc;
 mod tests;
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
@@ -34,6 +35,7 @@ use crate::{
             failure::Failure,
             xml::{self, Query},
         },
+        disks::retired,
         host::Host,
         needs::{pools::Pool, residents::Use, ties::Ties, wiring},
     },
@@ -88,17 +90,20 @@ impl Inspector {
         let mut directories = settings.directories.clone();
         directories.retain(|it| excluded.iter().all(|pool| pool.directory.as_ref() != Some(it)));
         let mut taken = BTreeMap::new();
+        let own_disks = LazyCell::new(|| retired::disks(&host.config.definitions, vm, &pools));
+        let has_read = LazyCell::new(|| host.images_read_by(vm));
         for one in rules.enforce.then(uses).transpose()?.into_iter().flatten() {
             // A template and its overlays may arrive in any order. An unchanged copy holds nothing that a peer has not seen.
             let is_copy = matches!(
                 host.records.provenance.get(&one.path),
                 Ok(Some(Origin::CopyOf { .. } | Origin::LeftBy(_)))
-            );
+            ) || !one.writes && own_disks.contains(&one.path);
             if !is_copy || rules.min_retention.is_some() && host.records.replicas.contains(one.vm) {
+                let may_read = !one.writes || has_read.contains(&one.path);
                 let entry = taken
                     .entry(one.path)
                     .or_insert(Taken { by: format!("VM {}", one.vm_name), may_read: true });
-                entry.may_read &= !one.writes;
+                entry.may_read &= may_read;
             }
         }
         Ok(Self { vm, name: name.into(), rules, pools, directories, taken, own: BTreeSet::new() })

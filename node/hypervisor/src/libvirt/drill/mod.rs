@@ -187,14 +187,19 @@ fn running(connection: &Connect, vm: VmId) -> Result<Option<Domain>, Failure> {
 }
 
 pub(super) fn check(host: &Host, connection: &Connect, vm: VmId) -> Result<TestState, Failure> {
-    let Some((copy, domain)) = host.records.copies.get(vm).zip(running(connection, vm)?) else {
-        return Err(Failure::Refused(
-            "the copy has stopped, or has given way to an evacuation, a recovery or a full disk"
-                .into(),
-        ));
+    let gone = || {
+        let why = "the copy has stopped, or has given way to an evacuation, a recovery, a changed disk or a full file system";
+        Failure::Refused(why.into())
     };
+    let explain = |failure| match failure {
+        Failure::Libvirt(error) if calls::is_absent(&error) => gone(),
+        failure => failure,
+    };
+    let running = running(connection, vm).map_err(explain)?;
+    let (copy, domain) = host.records.copies.get(vm).zip(running).ok_or_else(gone)?;
     let (mut interfaces, has_answered) =
-        guests::interfaces(host, id_of_copy(vm), &domain, guests::ANSWERS_WITHIN)?;
+        guests::interfaces(host, id_of_copy(vm), &domain, guests::ANSWERS_WITHIN)
+            .map_err(explain)?;
     interfaces.truncate(copy.interfaces.len());
     for (now, (_, then)) in interfaces.iter_mut().zip(&copy.interfaces) {
         now.declared.clone_from(&then.declared);

@@ -15,24 +15,26 @@ pub(crate) mod page_sources;
 pub(super) mod policies;
 pub(super) mod started;
 pub(super) mod switches;
-mod templates;
+pub(crate) mod templates;
 pub(super) mod ties;
 pub(super) mod volumes;
 mod waiting_boots;
 
 use std::{
+    collections::BTreeSet,
     path::PathBuf,
     sync::{Arc, Mutex},
 };
 
 use self::listed::Listed;
 use crate::{
+    VmId,
     files::{digests::Digests, local::QemuImages},
     libvirt::{
         activity::Activity,
         api::{client::Client, events::Subscribers, owner},
         config::LibvirtConfig,
-        disks::bitmaps,
+        disks::{bitmaps, retired},
         durable::TpmWrites,
         needs::estimates::Estimates,
         records::Records,
@@ -60,7 +62,7 @@ pub(crate) struct Host {
     observed: homes::Observed,
     policies: policies::Policies,
     measured: volumes::Measured,
-    templates: templates::Templates,
+    pub(crate) templates: templates::Templates,
     pub(crate) subscribers: Subscribers,
     /// The user that QEMU runs as.
     pub(crate) owner: Arc<owner::Known>,
@@ -104,6 +106,13 @@ impl Host {
 
     pub(crate) fn reconfigure(&self, settings: Settings) {
         *super::support::lock(&self.settings) = settings.into();
+    }
+
+    /// The images here that a VM's former instance has read, and those that its replica is built on.
+    pub(crate) fn images_read_by(&self, vm: VmId) -> BTreeSet<PathBuf> {
+        let mut images = retired::chains(&retired::definition(&self.config.definitions, vm));
+        images.extend(self.records.replicas.get(vm).iter().flat_map(|it| &it.needs | &it.needed));
+        images
     }
 
     /// The directory for the sockets of `qemu-nbd`.

@@ -126,8 +126,11 @@ fn find(inventory: &Arc<Inventory>, id: VmId, domain: &Domain) -> Result<Found, 
         let description = domain_xml::describe(&xml).unwrap_or_else(|problem| {
             domain_xml::Description { policy: Some(Err(problem)), ..Default::default() }
         });
+        let unresumed = &inventory.host.activity.unresumed;
         if vm.state != RunState::Paused {
-            inventory.host.activity.unresumed.clear(id);
+            unresumed.clear(id);
+        } else if unresumed.waited(id).is_none() && was_restored_paused(inventory, id, domain)? {
+            unresumed.mark(id);
         }
         let (connection, unresumed) =
             (domain.connect()?, inventory.host.activity.unresumed.waited(id).is_some());
@@ -177,6 +180,12 @@ fn find(inventory: &Arc<Inventory>, id: VmId, domain: &Domain) -> Result<Found, 
         Err(Failure::Libvirt(error)) if calls::is_absent(&error) => Ok(Found::NoVmOfThisHost),
         found => found,
     }
+}
+
+/// A managed save, or a migration that is not ours, can bring a paused guest too.
+fn was_restored_paused(inventory: &Inventory, id: VmId, domain: &Domain) -> Result<bool, Failure> {
+    Ok(!inventory.host.activity.is_migrating(id)
+        && raw::state(domain)? == (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_MIGRATION))
 }
 
 /// What libvirt tells of a VM of this host at any time; `None` if it is none.

@@ -22,7 +22,7 @@ use crate::{
             xml,
         },
         disks::overlay,
-        host::{Host, autostart, describe, homes, metadata},
+        host::{Host, autostart, describe, homes, metadata, templates::Cloning},
         needs::{Declared, Item, Kind, Manifest, Role, manager},
         records::replica::Described,
     },
@@ -75,10 +75,11 @@ pub(super) fn describe(
     };
     let files = manifest.items.iter().map(|it| (&it.name, it.local().map(|it| it.stamp.inode)));
     let lasting = format!(
-        "{summary:?} {text} {networked:?} {:?} {:?} {}",
+        "{summary:?} {text} {networked:?} {:?} {:?} {}{}",
         Vec::from_iter(files),
         host.settings().mappings,
-        serde_json::json!(manifest.ties)
+        serde_json::json!(manifest.ties),
+        String::from_iter(manifest.templates())
     );
     summary.digest = blake3::hash(lasting.as_bytes()).to_hex()[..32].to_owned();
     let mut manifest = Manifest {
@@ -109,6 +110,7 @@ struct Cached {
     /// When it was last asked for, and the VM's state and priority then.
     asked: Option<(Instant, RunState, u8)>,
     definition: Option<Definition>,
+    cloning: Cloning,
 }
 
 impl Definitions {
@@ -116,10 +118,18 @@ impl Definitions {
         self.table().entry(vm).and_modify(|cached| cached.asked = None);
     }
 
+    /// Whether the VM was last read with a template disk that is not among those `known`.
+    pub(super) fn has_other_template(&self, vm: VmId, known: &BTreeSet<String>) -> bool {
+        self.table().get(&vm).is_some_and(|it| !it.cloning.templates.is_subset(known))
+    }
+
     /// Says so once for each change or interval.
-    fn take_due(&self, vm: &crate::Vm) -> bool {
+    fn take_due(&self, host: &Host, vm: &crate::Vm) -> bool {
         let mut table = self.table();
-        let asked = &mut table.entry(vm.id).or_default().asked;
+        let Cached { asked, cloning, .. } = table.entry(vm.id).or_default();
+        if host.templates.has_new(vm.id, cloning) {
+            (*asked, *cloning) = Default::default();
+        }
         let is_due = asked.is_none_or(|(at, state, priority)| {
             at.elapsed() > FRESH_FOR || (state, priority) != (vm.state, vm.policy.priority)
         });
@@ -142,7 +152,12 @@ pub(super) async fn all(
         present.ok_or_else(|| calls::refused("describe the VMs", "they are not listed yet"))?;
     let cache = &replication.definitions;
     for vm in present.iter().copied().filter(|vm| !replication.host.activity.is_migrating(*vm)) {
-        if replication.host.listed.vm(vm).is_some_and(|known| cache.take_due(&known)) {
+        if replication
+            .host
+            .listed
+            .vm(vm)
+            .is_some_and(|known| cache.take_due(&replication.host, &known))
+        {
             let read = replication.host.client.on_storage_once(
                 replication,
                 vm,
@@ -153,7 +168,7 @@ pub(super) async fn all(
                     let mut table = replication.definitions.table();
                     let cached = table.entry(vm).or_default();
                     match read {
-                        Ok(Some(definition)) => cached.definition = Some(definition),
+                        Ok(Some((definition, cloning))) => (cached.definition, cached.cloning) = (Some(definition), cloning),
                         Ok(None) => cached.asked = None,
                         Err(failure) => {
                             cached.asked = None;
@@ -186,15 +201,17 @@ pub(crate) async fn current(replication: &Arc<Replication>, vm: VmId) -> Option<
         host.client.on_storage_once(host, vm, "describe a VM", work).await.ok()?
     };
     let read = tokio::time::timeout(CURRENT_WITHIN, read).await.ok().flatten();
-    read.or_else(|| replication.definitions.table().get(&vm)?.definition.clone())
+    read.map(|(definition, _)| definition)
+        .or_else(|| replication.definitions.table().get(&vm)?.definition.clone())
 }
 
-fn read(host: &Host, domain: &Domain, vm: VmId) -> Result<Definition, Failure> {
+fn read(host: &Host, domain: &Domain, vm: VmId) -> Result<(Definition, Cloning), Failure> {
     refuse_if_it_hangs(domain)?;
     if overlay::is_on(domain)? {
         return Err(Phase::Working(Work::CleanUp).into());
     }
     let mut manifest = describe::manifest(host, domain, vm)?;
     homes::record(host, domain, &mut manifest, homes::IN_PEACE)?;
-    describe(host, domain, manifest)?.into_definition()
+    let cloning = Cloning::of(&manifest);
+    Ok((describe(host, domain, manifest)?.into_definition()?, cloning))
 }

@@ -43,6 +43,9 @@ impl Replication {
         let protected = |vm| {
             let record = self.host.records.protections.get(vm)?;
             let pending_bytes = self.host.estimates.left_in_round(vm, |name| record.is_blank(name));
+            let is_off = self.host.listed.vm(vm).is_some_and(|it| it.state == RunState::ShutOff);
+            let is_new_template =
+                is_off && self.definitions.has_other_template(vm, &record.templates);
             let protection::Protection { name, terms, obsolete, last, verification, .. } = record;
             Some(Protected {
                 vm,
@@ -53,7 +56,8 @@ impl Replication {
                 pending_bytes,
                 verification,
                 is_missing: lock(&self.missing).contains(&vm),
-                is_off: self.host.listed.vm(vm).is_some_and(|it| it.state == RunState::ShutOff),
+                is_off,
+                is_new_template,
             })
         };
         self.host.records.protections.vms().into_iter().filter_map(protected).collect()

@@ -141,7 +141,9 @@ pub(super) fn narrow_to_round(host: &Host, manifest: &mut Manifest) -> Result<()
     protection.ok_or_else(|| Failure::Refused("the VM is not protected".into()))?.purpose =
         Purpose::Round;
     if host.activity.unresumed.waited(manifest.vm).is_some() {
-        return Err(Failure::Refused("it arrived paused and has not run since; resume it".into()));
+        return Err(Failure::Refused(
+            "it was migrated or restored while paused, and has not run since; resume it".into(),
+        ));
     }
     let outdated = Vec::from_iter(manifest.outdated_overlays().map(|item| item.name.clone()));
     manifest.items.retain(|item| item.role != Role::SavedMemory && !outdated.contains(&item.name));
