@@ -22,7 +22,8 @@ load_hooks() {
 
 # The checksum of what a guest sees of an image.
 contents() { # HOST FILE
-    on "$1" qemu-img convert -U -O raw "$2" "$SHARED/contents" && md5sum <"$SHARED/contents"
+    local copy=$SHARED/contents-$BASHPID
+    on "$1" qemu-img convert -U -O raw "$2" "$copy" && md5sum <"$copy" && rm "$copy"
 }
 
 replica_contents() { # HOST NAME_OF_IMAGE
