@@ -17,3 +17,11 @@ before=$(sent_mib)
 evacuate 0
 expect_below "MiB sent" $(($(sent_mib) - before)) 20
 eventually expect_output 'status: running' virsh_at b1 qemu-monitor-command desk --hmp 'info status'
+
+echo "== a guest that is restored while paused must run before a round can read its disks"
+await_replica b1 desk
+virsh_at b1 'suspend desk; managedsave desk; start desk'
+asks_to_resume() { expect_exit 1 lifeboat_at b1 protect desk --wait 2>&1 | grep 'resume it'; }
+eventually asks_to_resume
+virsh_at b1 resume desk
+eventually lifeboat_at b1 protect desk --wait

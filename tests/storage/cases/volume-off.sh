@@ -92,3 +92,6 @@ on a1 qemu-io -f raw -c 'write -q -P 3 8M 1M' "$VOLUME"
 evacuate_all
 virsh_at b1 start db
 guest_has_mark b1 db 3
+
+echo "== a setting that ends the replication of volumes says so"
+lifeboat config set --dry-run --site A storage.survives=all 2>&1 | grep 'deletes the replicas'

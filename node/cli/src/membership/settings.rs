@@ -181,6 +181,13 @@ async fn refuse_if_unknown(daemon: &Daemon, values: &Values) -> Result<(), Failu
 async fn submit(daemon: &Daemon, request: MembershipRequest, as_json: bool) -> Result<(), Failure> {
     let is_dry_run = matches!(request, MembershipRequest::ChangeSettings { dry_run: true, .. });
     let settings: Settings = daemon.ask(&request).await?;
+    if let MembershipRequest::ChangeSettings { values, .. } = &request
+        && values.iter().any(|(key, value)| key.ends_with("storage.survives") && value.is_some())
+    {
+        remark(
+            "Storage that survives is not replicated. The next round of a protected VM deletes the replicas of its volumes on that storage.",
+        );
+    }
     let unconfirmed =
         if is_dry_run { Vec::new() } else { super::remove::unconfirmed(daemon).await? };
     if as_json {

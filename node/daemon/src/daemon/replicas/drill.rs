@@ -375,7 +375,8 @@ impl<'a> Drill<'a> {
         let mut info = Trial::new(vm, name).info;
         // An interrupted attempt may have left a copy there.
         info.host = self.before.get(&vm).and_then(|it| it.info.host.clone());
-        let shared = "all its disks are on shared storage, which a copy must not use";
+        let shared =
+            "it is a template, or all its disks are on shared storage, which a copy must not use";
         let result = match planned {
             Ok(Some(planned)) => {
                 info.warnings = planned.plan.warnings.iter().map(|it| legible::name(it)).collect();

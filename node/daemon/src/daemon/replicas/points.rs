@@ -205,9 +205,9 @@ pub(super) async fn export(
         .await
         .map_err(refused)?;
     if files.is_empty() {
-        return Err(refused(
-            "its replica has no disk; copy its disks from their shared storage".into(),
-        ));
+        return Err(refused(format!(
+            "its replica has no disk of its own; copy its disks from their shared storage, or those of a template from their usual paths on {host}"
+        )));
     }
     Ok(Exported { host: Some(host.into()), time_ms: Some(time_ms), files, blank_disks })
 }

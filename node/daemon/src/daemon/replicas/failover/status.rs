@@ -20,7 +20,7 @@ use crate::{
         replicas::{Request, Service, WORK_WITHIN, ask, lock},
         requests::Client,
     },
-    problem,
+    legible, problem,
     problem::Problem,
 };
 
@@ -126,6 +126,10 @@ pub(super) async fn own_vms(service: &Service, losses: &Losses) -> Vec<(VmId, Fa
     };
     let all = service.decider().read(list).await;
     let replicas = if all.is_empty() { Ok(Vec::new()) } else { service.driver().replicas().await };
+    let blockers = BTreeMap::from_iter(replicas.iter().flatten().filter_map(|replica| {
+        let blocker = replica.findings.iter().find(|it| it.blocks)?;
+        Some((convert::vm_id(replica.vm), legible::name(&blocker.to_string())))
+    }));
     let ages = replicas.map_err(|why| why.to_string()).map(|all| {
         BTreeMap::from_iter(all.into_iter().map(|it| (convert::vm_id(it.vm), it.age_ms)))
     });
@@ -135,6 +139,9 @@ pub(super) async fn own_vms(service: &Service, losses: &Losses) -> Vec<(VmId, Fa
             let lacks = |age_ms: &Option<u64>| age_ms.map(|it| loss.map_or(it, milliseconds));
             let age_ms = ages.as_ref().map(|it| it.get(&id).map(lacks)).map_err(String::as_str);
             (vm.state, vm.problem) = judge(&vm, stage, losses.get(&id), age_ms);
+            if let Some(why) = blockers.get(&id).filter(|_| vm.state == State::Armed) {
+                (vm.state, vm.problem) = unarmed(why);
+            }
         }
         (id, vm)
     });
