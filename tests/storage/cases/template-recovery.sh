@@ -17,17 +17,21 @@ for pair in web:gold shop:silver; do
     boot a1 "$vm" --disk "$IMAGES/$vm.qcow2"
     write_live a1 "$vm" 1
     eventually lists a1 "$vm" a1
-    eventually protect "$vm" --to B --every 1h
+    eventually protect "$vm" --to B --every 1h --keep-recent 3
+    write_live a1 "$vm" 2
+    protect "$vm"
 done
 eventually lifeboat_at b1 recover --from A --dry-run
 on a1 sync
 
 lose b1 a1
 recover_at b1 --from A gold web shop
+# It has booted on an overlay. AppArmor would deny an image that its definition then omitted.
+expect_output gold.qcow2 virsh_at b1 dumpxml --inactive web
 boot_host a1
 for vm in shop web gold; do
     await_replica b1 $vm
     lifeboat_at b1 protect $vm --wait
 done
 lifeboat_at b1 evacuate --from B --to A --yes
-for vm in shop web; do expect_runs_with a1 $vm 1; done
+for vm in shop web; do expect_runs_with a1 $vm 2; done

@@ -112,6 +112,9 @@ do_commit() {
     fi
 }
 
+# QEMU ignores a discard during any backup job, so only a write says what the range holds afterwards.
+do_trim() { is_on "$1" && guest_io "$here" "$1" 0 "discard -q $((number % 6))M 2M" "write -q -z -u $((number % 6))M 2M"; }
+
 do_migrate() {
     is_on "$1" || return
     on "$here" virsh -q -c qemu:///system migrate "$1" "qemu+tcp://$(other_host)/system" --live --persistent --undefinesource

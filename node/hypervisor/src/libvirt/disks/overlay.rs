@@ -17,7 +17,8 @@ use virt::{domain::Domain, sys};
 use crate::{
     files::{
         access::{self, Access},
-        at, if_present, image,
+        at, if_present,
+        image::{self, Qcow2},
         paths::{self, dated},
         status,
     },
@@ -95,7 +96,8 @@ pub(crate) fn create(domain: &Domain, disks: &[&Item]) -> Result<(), Failure> {
 
 /// Puts an overlay on a disk of a VM that is shut off.
 pub(crate) fn create_offline(domain: &Domain, item: &Item) -> Result<(), Failure> {
-    let (text, file) = (definition_of(domain)?, path(item.path()));
+    let text = with_backing_images(&definition_of(domain)?, item, item.path())?;
+    let file = path(item.path());
     let document = xml::parse(&text)?;
     let mut disks = document.root_element().all("devices/disk").into_iter();
     let Some(disk) = disks.find(|it| it.attribute_at("target", "dev") == item.target.as_deref())
@@ -104,6 +106,38 @@ pub(crate) fn create_offline(domain: &Domain, item: &Item) -> Result<(), Failure
     };
     set_aside(&file).and_then(|()| create_image(item, &file)).map_err(at(&file))?;
     add_to_definition(domain, disk, &file)
+}
+
+/// A definition that names all images below a disk, whose top `image` is on this host. See [`rewrite::add_top_image`].
+pub(crate) fn with_backing_images(
+    text: &str,
+    disk: &Item,
+    image: &Path,
+) -> Result<String, Failure> {
+    let Some(target) = disk.target.as_ref().filter(|_| disk.backing.is_some()) else {
+        return Ok(text.into());
+    };
+    rewrite::name_backing_images(text, target, &backing_stores(image, &disk.format, DEEPEST_CHAIN)?)
+}
+
+/// libvirt's limit.
+const DEEPEST_CHAIN: usize = 200;
+
+/// The `<backingStore>` elements of the files and devices that the headers name below an image.
+fn backing_stores(image: &Path, format: &str, depth: usize) -> io::Result<String> {
+    if format != "qcow2" || depth == 0 {
+        return Ok(String::new());
+    }
+    let header = Qcow2::read(&access::open(image).map_err(at(image))?)?;
+    let named = header.and_then(|it| it.backing_path(image).zip(it.backing_format));
+    let Some((below, format)) = named else { return Ok(String::new()) };
+    let (kind, key) = if below.is_file() { ("file", "file") } else { ("block", "dev") };
+    Ok(format!(
+        "<backingStore type='{kind}'><format type='{}'/><source {key}='{}'/>{}</backingStore>",
+        escape(&format),
+        escape(below.to_string_lossy()),
+        backing_stores(&below, &format, depth - 1)?
+    ))
 }
 
 /// Makes `file` an empty image on top of an item, with the same owner.

@@ -1,11 +1,8 @@
 //! Defines a VM on the overlays of a [layered](lifeboat_replica::target::Layered) point.
 
-use std::{collections::BTreeSet, io, path::Path};
-
-use quick_xml::escape::escape;
+use std::{collections::BTreeSet, path::Path};
 
 use crate::{
-    files::{access, at, image::Qcow2},
     libvirt::{
         api::{
             failure::Failure,
@@ -33,34 +30,13 @@ pub(super) fn plan(point: &Point, mapping: &Mapping) -> Result<Layered, Failure>
 
 /// Puts the disks of a definition on their overlays. All files are in place.
 pub(super) fn add_to(layered: &Layered, mut text: String) -> Result<String, Failure> {
-    for (overlay, disk) in layered.overlays.iter().zip(&layered.point.disks) {
-        let item = layered.point.item(overlay)?;
+    for (top, disk) in layered.overlays.iter().zip(&layered.point.disks) {
+        let item = layered.point.item(top)?;
         let target = item.target.as_deref();
-        let chain = backing_stores(&disk.path, &item.format, DEEPEST_CHAIN)?;
-        text = rewrite::name_backing_images(&text, target.unwrap_or_default(), &chain)?;
-        text = on_overlay(&text, target, &overlay.path)?;
+        text = overlay::with_backing_images(&text, item, &disk.path)?;
+        text = on_overlay(&text, target, &top.path)?;
     }
     Ok(text)
-}
-
-/// libvirt's limit.
-const DEEPEST_CHAIN: usize = 200;
-
-/// The `<backingStore>` elements of the files and devices that the headers name below an image.
-fn backing_stores(image: &Path, format: &str, depth: usize) -> io::Result<String> {
-    if format != "qcow2" || depth == 0 {
-        return Ok(String::new());
-    }
-    let header = Qcow2::read(&access::open(image).map_err(at(image))?)?;
-    let named = header.and_then(|it| it.backing_path(image).zip(it.backing_format));
-    let Some((below, format)) = named else { return Ok(String::new()) };
-    let (kind, key) = if below.is_file() { ("file", "file") } else { ("block", "dev") };
-    Ok(format!(
-        "<backingStore type='{kind}'><format type='{}'/><source {key}='{}'/>{}</backingStore>",
-        escape(&format),
-        escape(below.to_string_lossy()),
-        backing_stores(&below, &format, depth - 1)?
-    ))
 }
 
 fn on_overlay(text: &str, target: Option<&str>, file: &Path) -> Result<String, Failure> {
