@@ -29,13 +29,12 @@ lifeboat_at b1 policy far --ready-timeout 1s
 FROM=B test_recovery far --keep || expect_json test '.vms[0].outcome == "failed"'
 expect_output lifeboat-test vms_at a1
 guest_io a1 busy 0 'write -q -s /dev/urandom 0 16M'
-lab wan set --rate 1mbit
+hold a1 read-ahead
 lifeboat protect busy
-eventually virsh_at a1 backup-dumpxml busy
+await_held a1 read-ahead
 lab kill a1 lifeboat KILL
 lifeboat carrier --stop
 virsh_at a1 backup-dumpxml busy
-lab wan set --rate 400mbit
 before=$(chains a1 db)
 virsh_at a1 snapshot-create-as db --disk-only --no-metadata --diskspec "vda,file=$IMAGES/db.qcow2.lifeboat-overlay.qcow2"
 mark a1 db 9

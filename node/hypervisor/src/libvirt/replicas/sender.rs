@@ -20,6 +20,7 @@ use crate::{
     libvirt::{
         activity::outgoing::Transfer,
         api::failure::Failure,
+        hold,
         host::{Host, guests},
         needs::{Item, Manifest, is_state, policy},
         records::{
@@ -202,6 +203,7 @@ impl Sender<'_> {
         disks: &mut [Captured<'_>],
     ) -> Result<Option<Duration>, Failure> {
         let Some(backup) = &capture.backup else { return Ok(None) };
+        hold::at("read-ahead");
         if !round.read_ahead(disks, || capture.at.elapsed())? {
             disks.iter_mut().for_each(Captured::clear_buffer);
             return Ok(None);
