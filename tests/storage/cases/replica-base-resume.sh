@@ -16,6 +16,7 @@ daemon_read_mib() {
     on a1 cat "/proc/$(on a1 pgrep -of "^$LB node")/io" | awk '/^rchar/ { print int($2 / 1048576) }'
 }
 
+hold a1 read-ahead
 lifeboat protect db --to B --every 1h
 eventually has 250
 eventually replica_says db '.[0] | .time_left_s > 5 and .pending_bytes < 300 * 1048576'
@@ -25,9 +26,12 @@ lab wan heal
 eventually has 380
 blackout b1
 boot_host b1
-eventually replica_says db '.[0].age_s != null'
+# The image is complete, and the daemon has not begun to read the guest's disk.
+await_held a1 read-ahead
 # Starting again at each of the two would read over 1,000 MiB.
 expect_below "MiB read for an image of 500" "$(daemon_read_mib)" 700
+release a1 read-ahead
+eventually replica_says db '.[0].age_s != null'
 expect_equal "the copy" "$(checksum b1 "$IMAGES/base.qcow2")" "$(checksum a1 "$IMAGES/base.qcow2")"
 
 stop_daemon a1

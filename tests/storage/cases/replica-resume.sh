@@ -17,7 +17,6 @@ has() { (($(on b1 du -m "$(replica_file b1 db.qcow2)" | cut -f1) >= $1)); } # MI
 lifeboat protect db --to B --every 1h
 eventually has 20
 write_live a1 db 7
-# libvirt waits 30 s for the backup job, and the whole copy takes twice as long.
 virsh_at a1 checkpoint-create-as db nightly
 virsh_at a1 checkpoint-delete db nightly
 mark a1 web 8
@@ -41,6 +40,6 @@ lab power-cut b1
 boot_host b1
 
 eventually replica_says db '.[0].age_s != null'
-# Starting again at each of the three would read over 1,000 MiB.
-expect_below "MiB read for a disk of 380" "$(read_mib a1 db)" 600
+# Each attempt reads the rest of the disk ahead. Starting again at each of the three would read over 1,500 MiB.
+expect_below "MiB read for a disk of 380" "$(read_mib a1 db)" 1080
 expect_replica_equals a1 "$IMAGES/db.qcow2" b1
