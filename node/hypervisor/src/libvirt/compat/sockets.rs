@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+pub(crate) const JOB_SOCKET: &str = "lifeboat.sock";
 pub(crate) const BITMAP_SOCKET: &str = "lifeboat-bitmaps.sock";
 pub(crate) const INTERIM_SOCKET: &str = "lifeboat-interim.sock";
 

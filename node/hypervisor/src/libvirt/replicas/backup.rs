@@ -14,18 +14,19 @@ use std::{
 };
 
 use quick_xml::escape::escape;
+use serde_json::json;
 use virt::domain::Domain;
 
 use crate::{
     files::{
-        at,
+        access, at,
         nbd::{Context, Nbd},
         paths, removal,
-        status::Filesystem,
+        status::{self, Filesystem},
     },
     libvirt::{
         activity::interrupt::Interrupt,
-        api::{failure::Failure, jobs, raw},
+        api::{failure::Failure, jobs, monitor, raw},
         compat::sockets as compat,
         disks::{bitmaps, memory_bitmaps, overlay},
         needs::Item,
@@ -48,6 +49,8 @@ pub(super) const SCRATCH: &str = ".lifeboat-scratch.qcow2";
 pub(super) const SPARE_BYTES: u64 = 256 << 20;
 const SPACE_POLL: Duration = Duration::from_millis(100);
 const END_POLL: Duration = Duration::from_millis(20);
+/// libvirt closes the scratch files a little after it reports the job's end.
+const CLOSES_WITHIN: Duration = Duration::from_secs(2);
 const ENDS_WITHIN: Duration = Duration::from_secs(15);
 pub(super) const LOW_ON_SPACE: &str =
     "the file system of the VM's disks at the source is almost full; free some space there";
@@ -137,12 +140,47 @@ pub(super) fn end(domain: Option<&Domain>, scratch: &[PathBuf]) -> Result<(), Fa
             }
             thread::sleep(END_POLL);
         }
+        await_closed(domain, scratch)?;
         bitmaps::forget_checkpoints(domain)?;
         if let Ok(socket) = bitmap_socket(domain) {
             memory_bitmaps::stop_server(domain, &socket)?;
         }
     }
     Ok(removal::remove_all(scratch)?)
+}
+
+/// Waits until QEMU has closed the scratch files. It could not migrate with one that is open and deleted.
+fn await_closed(domain: &Domain, scratch: &[PathBuf]) -> Result<(), Failure> {
+    let is_open = |file: &PathBuf| access::open(file).is_ok_and(|it| status::has_user(&it));
+    let ended = Instant::now();
+    while scratch.iter().any(is_open) && domain.is_active()? {
+        if ended.elapsed() > ENDS_WITHIN {
+            return Err(Failure::Refused("QEMU does not end the backup job".into()));
+        }
+        if ended.elapsed() > CLOSES_WITHIN {
+            end_forgotten_job(domain, scratch)?;
+        }
+        thread::sleep(END_POLL);
+    }
+    Ok(())
+}
+
+/// Takes the next step to end a job through QEMU's monitor. libvirtd forgets those steps if it is restarted meanwhile.
+fn end_forgotten_job(domain: &Domain, scratch: &[PathBuf]) -> Result<(), Failure> {
+    let socket = compat::socket(&directory(domain)?, SOCKET, compat::JOB_SOCKET);
+    memory_bitmaps::stop_server(domain, &socket)?;
+    let all = monitor::execute(domain, "query-jobs", json!({}))?;
+    let job = monitor::items(&all).find(|it| it["type"] == "backup");
+    // A backup that libvirt knows is another tool's.
+    let (Some(job), None) = (job, jobs::backup(domain)?) else {
+        return scratch.iter().try_for_each(|file| monitor::close(domain, file).map(drop));
+    };
+    let command = match job["status"].as_str() {
+        Some("concluded") => "job-dismiss",
+        Some("aborting") => return Ok(()),
+        _ => "job-cancel",
+    };
+    monitor::execute(domain, command, json!({ "id": job["id"] })).map(drop)
 }
 
 /// [`end`] stops a server that listens there.
