@@ -20,15 +20,14 @@ lifeboat protect db raw spare --to B --every 3s --wait
 for vm in db raw; do enable_failover a1 $vm --max-data-loss 8s; done
 for vm in db raw; do await_armed $vm a1 b1; done
 
-stop_everything() { # KIND SECONDS_FOR_EACH_GUEST BYTE
-    begin_shutdown a1 "$1"
-    mark a1 raw "$3"
+stop_everything() { # SECONDS_FOR_EACH_GUEST BYTE
+    mark a1 raw "$2"
     virsh_at a1 destroy raw
     virsh_at a1 shutdown db
     eventually expect_state a1 db 'shut off'
     expect_output CLEAN console a1 db
     committed=$(last_said a1 db COMMIT)
-    stop_guests a1 "$2"
+    stop_guests a1 "$1"
     end_shutdown a1
     : >"$(host_path a1 /var/log/libvirt/console/db.log)"
 }
@@ -39,9 +38,13 @@ has_every_write() { # HOST BYTE
     eventually runs_with "$1" raw "$2"
 }
 
-echo '== a reboot that takes longer than a failover'
-stop_everything reboot 1 5
-has_event b1 'a1 is rebooting'
+echo '== a reboot that takes longer than a failover, and begins while libvirtd is being restarted'
+lab libvirtd a1 kill
+begin_shutdown a1 reboot &
+eventually has_event b1 'a1 is rebooting'
+lab libvirtd a1 start
+wait $!
+stop_everything 1 5
 stop_daemon b1
 start_daemon b1
 expect_history_stays $(($(takeover_s) + 5)) db 'start a1, stop a1'
@@ -58,7 +61,8 @@ eventually on a1 test ! -e /var/lib/lifeboat/interrupted.json
 echo '== a power-off, of which the daemon learns only from a guest that stops'
 virsh_at a1 start slow
 for vm in db raw; do await_armed $vm a1 b1; done
-EARLY_UNIT=no stop_everything poweroff 15 6
+EARLY_UNIT=no begin_shutdown a1 poweroff
+stop_everything 15 6
 has_every_write b1 6
 
 echo '== the host returns'

@@ -57,23 +57,28 @@ fn change(path: &Path, change: impl FnOnce(&mut Interrupted)) -> io::Result<Inte
 }
 
 impl Service {
-    /// These VMs were running when the shutdown began.
+    /// These VMs were running when the shutdown began. Gives those that are dealt with: the hypervisor may not answer yet.
     pub(super) async fn note_interrupted(
         &self,
         client: &Client,
         vms: &BTreeSet<VmId>,
         listed: &[Vm],
-    ) {
+    ) -> BTreeSet<VmId> {
         vms.iter().for_each(|vm| self.driver().set_interrupted(*vm, true));
         let (protected, failover) = (self.driver().protected(), self.failover.setup().failover);
-        let mut owed = BTreeMap::new();
+        let (mut noted, mut owed) = (BTreeSet::new(), BTreeMap::new());
         for vm in listed.iter().filter(|it| vms.contains(&it.id)) {
             let is_covered = failover.settings.vms.contains_key(&convert::vm_id(vm.id))
                 || protected.iter().any(|it| it.vm == vm.id && it.terms.is_some());
             // A manager has its own rules for a boot.
-            if is_covered && matches!(self.driver().is_managed(vm.id).await, Ok(false)) {
-                owed.insert(vm.id, vm.name.clone());
+            if is_covered {
+                let Ok(is_managed) = self.driver().is_managed(vm.id).await else { continue };
+                owed.extend((!is_managed).then(|| (vm.id, vm.name.clone())));
             }
+            noted.insert(vm.id);
+        }
+        if owed.is_empty() {
+            return noted;
         }
         let path = path(&client.config().state_dir);
         if let Err(why) = files::blocking(move || change(&path, |it| it.vms.extend(owed))).await {
@@ -83,6 +88,7 @@ impl Service {
             );
             self.notify(NoticeKind::Failed, text);
         }
+        noted
     }
 
     /// Returns when each VM has been started, or is no longer this host's. `status` reports a list that cannot be read.

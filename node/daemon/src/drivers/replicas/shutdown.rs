@@ -46,9 +46,9 @@ pub(super) struct HostShutdown {
 struct Progress {
     incarnation: Incarnation,
     is_reboot: bool,
-    /// The interrupted VMs that the hypervisor and the next boot know of.
+    /// The interrupted VMs that the next boot knows of, or need not know of.
     noted: BTreeSet<VmId>,
-    /// When each of them was first seen off.
+    /// When each interrupted VM was first seen off.
     stopped: BTreeMap<VmId, Instant>,
     told: BTreeMap<String, Shutdown>,
 }
@@ -113,12 +113,12 @@ impl Service {
             listed.iter().partition(|it| it.state == RunState::ShutOff);
         lock(&self.shutdown.interrupted).extend(active.iter().map(|it| it.id));
         let interrupted = lock(&self.shutdown.interrupted).clone();
-        if progress.noted != interrupted {
-            self.note_interrupted(client, &interrupted, &listed).await;
-            progress.noted = interrupted;
+        let new = &interrupted - &progress.noted;
+        if !new.is_empty() {
+            progress.noted.extend(self.note_interrupted(client, &new, &listed).await);
         }
         progress.stopped.retain(|vm, _| active.iter().all(|it| it.id != *vm));
-        for vm in off.iter().map(|it| it.id).filter(|vm| progress.noted.contains(vm)) {
+        for vm in off.iter().map(|it| it.id).filter(|vm| interrupted.contains(vm)) {
             progress.stopped.entry(vm).or_insert_with(|| {
                 self.sessions.request(vm, false);
                 self.decider.announce();
