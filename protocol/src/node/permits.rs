@@ -34,6 +34,11 @@ impl Node {
         self.permits().awaits_gate()
     }
 
+    /// Whether libvirt is migrating a guest here, which this host has yet to see running.
+    pub fn awaits_guest(&self) -> bool {
+        self.permits().awaits_guest()
+    }
+
     /// Asks for the permit of a VM that something else starts here. Follow it with [`Self::start_progress`].
     ///
     /// # Errors

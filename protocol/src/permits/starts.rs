@@ -56,6 +56,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             || handover.is_some_and(|it| it.purpose == Purpose::Incoming)
     }
 
+    pub(crate) fn awaits_guest(&self) -> bool {
+        self.state.starts.values().any(|it| it.kind == StartKind::Incoming && it.refusal.is_none())
+    }
+
     pub(super) fn has_current_disks(&self, vm: VmId) -> bool {
         self.state.starts.get(&vm).is_some_and(|it| it.has_current_disks)
     }

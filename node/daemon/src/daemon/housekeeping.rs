@@ -70,7 +70,8 @@ impl Daemon {
         }
         self.report_incompatible_hosts();
         if self.hypervisor.has_preflight() {
-            self.hypervisor.set_evacuating(self.node.emptied_for(clock::now()).is_some());
+            let is_evacuating = self.node.emptied_for(clock::now()).is_some();
+            self.hypervisor.set_urgency(is_evacuating, self.node.awaits_guest());
             self.hypervisor.clean_up(&self.node);
             self.checks.start_due(&self.node);
         }

@@ -35,7 +35,7 @@ pub(crate) struct HypervisorDriver {
     cleanups: Cleanups,
     page_cache: PageCache,
     config: tokio::sync::watch::Sender<Arc<Config>>,
-    is_evacuating: tokio::sync::watch::Sender<bool>,
+    urgency: tokio::sync::watch::Sender<watch::Urgency>,
     progress_wanted: UnboundedSender<Asked>,
 }
 
@@ -60,13 +60,13 @@ impl HypervisorDriver {
         let watched = Arc::clone(&hypervisor);
         let (configure, configs) = tokio::sync::watch::channel(Arc::clone(config));
         let page_cache = PageCache::start(configs.clone(), carrier.clone(), background);
-        let (is_evacuating, evacuating) = tokio::sync::watch::channel(false);
+        let (urgency, urgencies) = tokio::sync::watch::channel(watch::Urgency::default());
         background.spawn(
             "inventory",
             watch::inventory(
                 watched,
                 configs,
-                evacuating,
+                urgencies,
                 page_cache.link(),
                 inputs.clone(),
                 sender,
@@ -94,15 +94,7 @@ impl HypervisorDriver {
         let cleanups = Cleanups::default();
         let config = configure;
         (
-            Self {
-                hypervisor,
-                queues,
-                cleanups,
-                page_cache,
-                config,
-                is_evacuating,
-                progress_wanted,
-            },
+            Self { hypervisor, queues, cleanups, page_cache, config, urgency, progress_wanted },
             events,
         )
     }
@@ -156,9 +148,9 @@ impl HypervisorDriver {
         let _ = self.progress_wanted.send(asked);
     }
 
-    /// While this host is being evacuated, its VMs are looked at more often.
-    pub(crate) fn set_evacuating(&self, is_evacuating: bool) {
-        self.is_evacuating.send_replace(is_evacuating);
+    /// In either case, the VMs are looked at more often.
+    pub(crate) fn set_urgency(&self, is_evacuating: bool, awaits_guest: bool) {
+        self.urgency.send_replace(watch::Urgency { is_evacuating, awaits_guest });
     }
 
     /// Has the driver clean up after migrations that the protocol has finished with.

@@ -31,13 +31,20 @@ const RESTS_PER_LIST: u32 = 3;
 /// How long a list may delay events. It doubles with each outdated list, so that one gets through in the end.
 const EVENTS_WAIT: Duration = Duration::from_millis(250);
 
+#[derive(Clone, Copy, Default)]
+pub(super) struct Urgency {
+    pub(super) is_evacuating: bool,
+    /// libvirt is migrating a guest here. If no list shows it running before it stops, its next start has to wait.
+    pub(super) awaits_guest: bool,
+}
+
 /// Reads the hypervisor's list after every event and now and then, for ever.
 ///
 /// The samples count the page cache as free memory; the event loop charges for it.
 pub(super) async fn inventory(
     hypervisor: Arc<dyn Hypervisor>,
     configs: watch::Receiver<Arc<Config>>,
-    is_evacuating: watch::Receiver<bool>,
+    urgency: watch::Receiver<Urgency>,
     page_cache: CacheLink,
     inputs: UnboundedSender<Input>,
     own_events: UnboundedSender<HypervisorEvent>,
@@ -54,8 +61,11 @@ pub(super) async fn inventory(
             (figures, config) = (host_figures(&newest), newest);
         }
         let began = tokio::time::Instant::now();
-        let max_age =
-            if *is_evacuating.borrow() { RECONCILED_IN_EVACUATION } else { RECONCILED_WITHIN };
+        let max_age = if urgency.borrow().is_evacuating {
+            RECONCILED_IN_EVACUATION
+        } else {
+            RECONCILED_WITHIN
+        };
         let Some(found) = list(&*hypervisor, max_age, events_wait, &mut events, &own_events).await
         else {
             events_wait *= 2;
@@ -88,7 +98,9 @@ pub(super) async fn inventory(
                         return;
                     }
                     if !quiet {
-                        pause.as_mut().reset((tokio::time::Instant::now() + GATHER).max(earliest).min(latest));
+                        let gathered = tokio::time::Instant::now() + GATHER;
+                        let due = if urgency.borrow().awaits_guest { gathered } else { gathered.max(earliest) };
+                        pause.as_mut().reset(due.min(latest));
                     }
                 }
             }
