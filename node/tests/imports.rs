@@ -74,6 +74,7 @@ const RULES: &[(&str, &str)] = &[
     // `join` runs before this host has a daemon.
     ("cli/membership/join.rs", "drivers::membership"),
     ("cli/failover/arbiter.rs", "drivers::membership"),
+    ("cli/replicas/host_shutdown.rs", "lifeboat_daemon::drivers::systemd::is_stopping"),
     // libvirt's hook runs before the daemon.
     (
         "cli/replicas/probe.rs",

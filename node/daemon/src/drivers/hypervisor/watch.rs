@@ -34,7 +34,7 @@ const EVENTS_WAIT: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy, Default)]
 pub(super) struct Urgency {
     pub(super) is_evacuating: bool,
-    /// libvirt is migrating a guest here. If no list shows it running before it stops, its next start has to wait.
+    /// libvirt is migrating a guest here. If no list shows it running before it stops, it stays fenced.
     pub(super) awaits_guest: bool,
 }
 
