@@ -191,10 +191,12 @@ host_libvirtd_answers() {
 
 host_libvirtd() {
     local name=${1:-}
+    local -a environment=()
     require_host "$name"
     case ${2:-} in
         start)
-            host_spawn "$name" libvirtd -- env "LD_PRELOAD=$lab/tripwire.so" TRIPWIRE_ALONE=1 \
+            [[ ! -e $lab/hosts/$name/environment ]] || mapfile -t environment <"$lab/hosts/$name/environment"
+            host_spawn "$name" libvirtd -- env "${environment[@]}" "LD_PRELOAD=$lab/tripwire.so" TRIPWIRE_ALONE=1 \
                 "TRIPWIRE=$lab/shared-images/$name-libvirtd.wire" libvirtd --listen
             wait_until 30 "libvirtd on $name" host_libvirtd_answers "$name"
             ;;

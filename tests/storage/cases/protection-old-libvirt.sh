@@ -1,9 +1,8 @@
 #!/bin/bash
 # Rounds to a host whose CPU can only boot the VM, and rounds on libvirt 9.0 and QEMU 7.2 while a monitoring agent polls.
 . "$(dirname "$0")/../lib/case.sh"
-lab_up A=a1 B=b1
-install_gate b1
-"$lib/../../lab/downgrade" b1
+VERSIONS=b1=bookworm lab_up A=a1 B=b1
+load_hooks
 local_vm a1 modern --machine pc-i440fx-7.2 --cpu mode=maximum
 local_vm b1 monitored
 start_lifeboat

@@ -93,11 +93,14 @@ eventually() { # COMMAND...
 }
 
 # Starts the hosts, each with a pool "default" for its images. With NFS=yes, libvirt knows that SHARED is shared.
-# FS and LAYOUT choose the hosts' file systems, as `lab help` describes.
+# FS and LAYOUT choose the hosts' file systems, as `lab help` describes. VERSIONS and LANGUAGES have the words of its
+# options --versions and --language.
 lab_up() { # SITE=HOST,HOST...
-    local host site
+    local host site one
     local -a options=(${FS:+--fs "$FS"} ${LAYOUT:+--layout "$LAYOUT"})
     for site; do options+=(--site "$site"); done
+    for one in ${VERSIONS:-}; do options+=(--versions "$one"); done
+    for one in ${LANGUAGES:-}; do options+=(--language "$one"); done
     trap lab_down EXIT
     trap 'fail "$BASH_COMMAND"' ERR
     lab up --rate 400mbit --rtt 10ms --nfs "${NFS:-no}" "${options[@]}"
