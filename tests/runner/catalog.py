@@ -14,7 +14,7 @@ from .step import Kind, Step
 
 PREVIOUS_RELEASE = "224fcb66"
 LAB_PARTS = 4
-CASE_PARTS = {"power-cut-sweep": "KINDS", "random-lives": "SEED"}
+CASE_PARTS = {"power-cut-sweep": "KINDS", "random-lives": "SEED", "platform-journey": "PAIRS"}
 """The cases that take too long for one step. Each word of this variable's default is a step of its own."""
 CARGO = "--locked --release --package lifeboat-features"
 WITH_LIBVIRT = "--features lifeboat-features/libvirt"

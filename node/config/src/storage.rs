@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Component, PathBuf};
 
-use lifeboat_hypervisor::preflight::{Manager, Mapping, Settings, Surviving};
+use lifeboat_hypervisor::preflight::{MachineType, Manager, Mapping, Settings, Surviving};
 
 use super::check::entries::{required, scalar, texts};
 use super::check::values::{parse_path, parse_site};
@@ -70,6 +70,9 @@ impl RawStorage {
             }
             [mapping.routed, mapping.separate] = ["routed", "separate"]
                 .map(|key| texts(section.take(key), problems, parse_network).into_iter().collect());
+            let machine = section.take("machine");
+            mapping.machine =
+                machine.and_then(|it| scalar(&it, problems, &parse_machine)).unwrap_or_default();
             section.finish(problems);
             let Some(site) = site else { continue };
             if let Some(first) = lines.insert(site.clone(), line) {
@@ -126,6 +129,14 @@ fn parse_manager(text: &str) -> Result<Manager, String> {
     let words = || Vec::from_iter(Manager::ALL.iter().map(|it| it.word())).join(", ");
     let found = Manager::ALL.iter().find(|it| it.word().eq_ignore_ascii_case(text));
     found.copied().ok_or_else(|| format!("write one of {}", words()))
+}
+
+fn parse_machine(text: &str) -> Result<MachineType, String> {
+    match text {
+        "same" => Ok(MachineType::Same),
+        "nearest" => Ok(MachineType::Nearest),
+        _ => Err("write \"same\" or \"nearest\"".into()),
+    }
 }
 
 /// In the form in which the driver looks it up.

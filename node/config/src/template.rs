@@ -119,6 +119,8 @@ direct = {direct}
 # directories = {{ "/srv/a" = "/srv/b" }}
 # The bridges for a manager's ports, which lose their security groups there.
 # ports = {{ "192.0.2.0/24" = "br1" }}
+# A VM whose machine type that site lacks may boot there with the nearest one.
+# machine = "nearest"
 
 {mappings}{trust}
 [host]

@@ -169,6 +169,21 @@ pub struct Mapping {
     /// their firewalls.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub ports: BTreeMap<String, String>,
+    /// The machine type with which a VM may boot there.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub machine: MachineType,
+}
+
+/// What a host does with a VM whose machine type its QEMU lacks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum MachineType {
+    /// It refuses the VM.
+    #[default]
+    Same,
+    /// It boots the VM with its nearest type of the same family.
+    Nearest,
 }
 
 /// Everything a VM needs from a host, in the driver's own format. Holds no passwords.

@@ -62,3 +62,21 @@ fn each_layer_imports_only_those_below_it() {
     );
     assert_eq!(heads("{a::{b, c}, d}, e"), ["a", "d"]);
 }
+
+/// libvirt translates its messages, and rewords them between releases.
+#[test]
+fn nothing_searches_a_message_of_libvirt() {
+    let mut open = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+    while let Some(path) = open.pop() {
+        if path.is_dir() {
+            open.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+            continue;
+        }
+        let code: String = fs::read_to_string(&path).unwrap().split_whitespace().collect();
+        for after in code.split(".message()").skip(1) {
+            let is_only_shown = !after.starts_with(['.', '=', '!'])
+                || [".to_owned()", ".trim_end()"].iter().any(|it| after.starts_with(it));
+            assert!(is_only_shown, "{}: .message(){after:.30}", path.display());
+        }
+    }
+}

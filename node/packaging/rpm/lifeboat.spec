@@ -54,6 +54,7 @@ if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 %defattr(-,root,root,-)
 /etc/libvirt/hooks/qemu.d/lifeboat
 /usr/bin/lifeboat
+/usr/lib/firewalld/services/lifeboat.xml
 /usr/lib/systemd/system/libvirt-guests.service.d
 /usr/lib/systemd/system/lifeboat*
 /usr/lib/sysusers.d/lifeboat.conf

@@ -12,6 +12,7 @@ define b1 other-twin --uuid "$uuid"
 
 on a1 ln -s /usr/bin/qemu-system-x86_64 "$own/qemu-only-here"
 define a1 emulator --xml "./devices/emulator=$own/qemu-only-here"
+boot a1 running-emulator --xml "./devices/emulator=$own/qemu-only-here"
 
 on a1 cp /usr/share/seabios/bios-256k.bin "$own/bios.bin"
 define a1 firmware --xml "./os/loader=$own/bios.bin"
@@ -34,7 +35,8 @@ boot a1 adapts --cpu host-model --xml "./devices/emulator=$own/qemu-wrapped"
 start_lifeboat
 plan
 expect_json plan 'any(.vms[]; .name == "twin" and .to == null) and any(.. | objects; .code == "uuid-taken")'
-expect_blocked emulator machine-unsupported
+expect_planned emulator b1
+expect_blocked running-emulator machine-unsupported
 expect_blocked firmware firmware-missing
 expect_blocked secret secret-missing
 expect_blocked pool pool-missing

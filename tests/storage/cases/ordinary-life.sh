@@ -50,7 +50,9 @@ crowd() { fill "$1" "$IMAGES" 200; }
 uncrowd() { unfill "$1" "$IMAGES"; }
 
 needs_real_power_cuts
-failover_lab A=a1,a2,$STORAGE B=b1 C=c1
+# One site has libvirt 9.0 and QEMU 7.2, in French.
+if ((SEED % 2)); then older=(b1); else older=(a1 a2); fi
+VERSIONS=${older[*]/%/=bookworm} LANGUAGES=${older[*]/%/=fr_FR} failover_lab A=a1,a2,$STORAGE B=b1 C=c1
 HOSTS=(a1 a2 b1)
 start_watchdog "${HOSTS[@]}"
 use_systemd

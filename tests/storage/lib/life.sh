@@ -40,7 +40,7 @@ guest_io() { # HOST VM DISK_NUMBER COMMAND...
 define_vm() { # UUID DEVICE_XML
     virsh_at a1 define /dev/stdin <<XML
 <domain type='qemu'><name>$(jq -rn --arg text "${NAME[$1]}" '$text | @html')</name><uuid>$1</uuid><memory unit='MiB'>16</memory>
-<os><type arch='x86_64' machine='pc'>hvm</type></os><features><acpi/></features>
+<os><type arch='x86_64' machine='pc-i440fx-7.2'>hvm</type></os><features><acpi/></features>
 <devices><controller type='usb' model='none'/><memballoon model='none'/>$2</devices></domain>
 XML
     virsh_at a1 metadata "$1" urn:lifeboat:domain:1 --key lifeboat --config --set "<policy accept-loss='snapshots checkpoints'/>"

@@ -5,7 +5,10 @@ use std::{
     sync::Arc,
 };
 
-use tokio::{sync::Notify, task::AbortHandle};
+use tokio::{
+    sync::{Notify, oneshot},
+    task::AbortHandle,
+};
 
 use super::life::Guest;
 use crate::{
@@ -92,6 +95,8 @@ pub(super) struct Core {
     pub(super) due: Due,
     pub(super) lanes_made: u64,
     pub(super) substreams_made: u32,
+    /// At the destination: closes when each channel's latest substream has been connected, or has failed to.
+    pub(super) connecting: BTreeMap<String, oneshot::Receiver<()>>,
 }
 
 impl Core {

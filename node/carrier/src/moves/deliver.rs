@@ -171,7 +171,7 @@ impl Move {
         match agreed {
             Some(agreed) if core.substreams.len() < MAX_SUBSTREAMS => {
                 core.add_substream(Some(number));
-                self.spawn(local::connect(self.clone(), number, agreed.clone()));
+                local::connect(self, core, number, agreed.clone());
             }
             Some(_) => {
                 warn!(move_id = %self.id, "refused: too many connections at a time");

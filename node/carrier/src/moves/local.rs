@@ -2,16 +2,19 @@
 
 use std::sync::Arc;
 
-use tokio::net::{UnixListener, UnixStream};
+use tokio::{
+    net::{UnixListener, UnixStream},
+    sync::oneshot,
+};
 use tracing::warn;
 
 use super::{
-    core::{End, MAX_SUBSTREAMS},
+    core::{Core, End, MAX_SUBSTREAMS},
     moving::Move,
     receive::receive,
     send::send,
 };
-use crate::{control::Channel, endpoint, socket::ACCEPT_PAUSE, wire::Kind};
+use crate::{broker::Request, control::Channel, endpoint, socket::ACCEPT_PAUSE, wire::Kind};
 
 /// How a direction of a local connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,19 +55,26 @@ pub(super) async fn take_connections(mv: Arc<Move>, channel: Channel, listener: 
 }
 
 /// At the destination: connects a new substream to the socket that the daemon named for its channel.
-pub(super) async fn connect(mv: Arc<Move>, number: u32, channel: Channel) {
-    match endpoint::connect(crate::broker::Request::Connect {
-        move_id: mv.id.clone(),
-        channel: channel.clone(),
-    })
-    .await
-    {
-        Ok(stream) => carry(mv, number, stream).await,
-        Err(error) => {
-            warn!(move_id = %mv.id, path = %channel.path.display(), %error, "cannot connect");
-            give_up(&mv, number);
+///
+/// A channel's connections are made in the source's order. QEMU before 8.0 takes the first for its main one.
+pub(super) fn connect(mv: &Arc<Move>, core: &mut Core, number: u32, channel: Channel) {
+    let (turn, end_of_turn) = oneshot::channel();
+    let (before, own) = (core.connecting.insert(channel.name.clone(), end_of_turn), mv.clone());
+    mv.spawn(async move {
+        if let Some(before) = before {
+            let _closed = before.await;
         }
-    }
+        let request = Request::Connect { move_id: own.id.clone(), channel: channel.clone() };
+        let connected = endpoint::connect(request).await;
+        drop(turn);
+        match connected {
+            Ok(stream) => carry(own, number, stream).await,
+            Err(error) => {
+                warn!(move_id = %own.id, path = %channel.path.display(), %error, "cannot connect");
+                give_up(&own, number);
+            }
+        }
+    });
 }
 
 /// Carries both directions of a local connection until both have ended or one has broken.

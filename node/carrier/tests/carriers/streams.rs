@@ -172,3 +172,21 @@ async fn streams_that_are_slow_are_joined_by_others() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_channels_connections_arrive_in_the_order_in_which_they_were_made() {
+    let world = World::new().await;
+    let memory = world.hypervisor("memory");
+    world.share(WIDE, FOR_EVER).await;
+    world.agree(MOVE, &["memory"], 1).await;
+    for _ in 0..20 {
+        for number in 0..16 {
+            let near = tokio::net::UnixStream::connect(world.source.path("memory")).await;
+            say(near.expect("a connection"), &[number]).await;
+        }
+        for number in 0..16 {
+            let (far, _) = soon("a connection arrives", memory.accept()).await.expect("accepted");
+            assert_eq!(hear(far).await, [number]);
+        }
+    }
+}

@@ -69,7 +69,7 @@ impl FromStr for Setting {
             (["link", ..], _) => {
                 return refused("write link.FROM.TO.ceiling, .initial or .reserve");
             }
-            (["mapping", _, key @ ("routed" | "separate")], _) => {
+            (["mapping", _, key @ ("routed" | "separate" | "machine")], _) => {
                 (owned(&rest[..2]), owned(&[key]))
             }
             (
@@ -78,7 +78,7 @@ impl FromStr for Setting {
             ) => (owned(&rest[..2]), owned(&[key, &rest[3..].join(".")])),
             (["mapping", ..], _) => {
                 return refused(
-                    "write mapping.SITE.bridges.NAME, .networks.NAME, .directories.PATH, .ports.SUBNET, .routed or .separate",
+                    "write mapping.SITE.bridges.NAME, .networks.NAME, .directories.PATH, .ports.SUBNET, .routed, .separate or .machine",
                 );
             }
             ([section, key], Some(keys)) if keys.split(' ').any(|it| it == *key) => {

@@ -297,8 +297,7 @@ fn change_bitmap(path: &Path, operation: &str, name: &str) -> io::Result<()> {
 }
 
 pub(crate) fn has_qemu_img() -> bool {
-    let search = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin".into());
-    std::env::split_paths(&search).any(|directory| directory.join("qemu-img").exists())
+    super::has_program("qemu-img")
 }
 
 fn qemu_img(arguments: &[&str], path: &Path) -> io::Result<()> {

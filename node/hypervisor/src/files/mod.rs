@@ -29,3 +29,8 @@ pub(crate) mod status;
 pub(crate) mod store;
 
 pub(crate) use lifeboat_replica::storage::{at, if_present};
+
+pub(crate) fn has_program(name: &str) -> bool {
+    let search = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin".into());
+    std::env::split_paths(&search).any(|directory| directory.join(name).exists())
+}

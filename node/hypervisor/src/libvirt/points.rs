@@ -22,7 +22,7 @@ impl LibvirtHypervisor {
     async fn work<T: Send + 'static>(
         &self,
         what: &'static str,
-        work: impl FnOnce(&Host, &Connect) -> Result<T, Failure> + Send + 'static,
+        work: impl FnOnce(&Arc<Host>, &Connect) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, HypervisorError> {
         let host = Arc::clone(&self.host);
         on_thread(&self.replication, what, move |_, connection, _| work(&host, connection)).await
@@ -45,7 +45,7 @@ impl Points for LibvirtHypervisor {
     }
 
     async fn delete(&self, vm: VmId) -> Result<(), HypervisorError> {
-        let work = move |host: &Host, connection: &Connect| {
+        let work = move |host: &Arc<Host>, connection: &Connect| {
             let _turn = host.activity.begin(vm, Work::Change)?;
             host.target(vm).remove_history()?;
             storage::forget_discarded(host, vm)?;
@@ -96,7 +96,7 @@ impl Points for LibvirtHypervisor {
         kept: Option<Definition>,
         at_ms: u64,
     ) -> Result<Option<TestPlan>, HypervisorError> {
-        let work = move |host: &Host, connection: &Connect| {
+        let work = move |host: &Arc<Host>, connection: &Connect| {
             let mut selected = reading::select_to_read(host, vm, at_ms)?;
             if selected.chains.is_empty() {
                 return Ok(None);
@@ -128,7 +128,7 @@ impl Points for LibvirtHypervisor {
         keep: bool,
     ) -> Result<(), HypervisorError> {
         let qemu = self.host.owner.get().await?.map(|owner| (owner.user, owner.group));
-        let work = move |host: &Host, connection: &Connect| {
+        let work = move |host: &Arc<Host>, connection: &Connect| {
             if drill::exists(host, vm, run)? {
                 return Ok(());
             }

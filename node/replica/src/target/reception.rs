@@ -37,6 +37,9 @@ pub struct Holding {
     /// Of the disks that rounds have written to since that point. `None` if this round must not pause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub positions: Option<BTreeMap<usize, Position>>,
+    /// The checksums of that point's device state, which a round need not send again. The caller fills them in.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub state: BTreeMap<usize, String>,
 }
 
 /// A disk that goes to the replica.
@@ -274,7 +277,7 @@ impl Reception {
         let tracked = positions.iter().flatten().filter(|(_, it)| it.is_tracked());
         self.current = &intact | &tracked.map(|(index, _)| *index).collect();
         let (is_damaged, sequence) = (damage.is_some(), target.last_sequence());
-        Ok(Holding { lineage, intact, is_damaged, sequence, positions })
+        Ok(Holding { lineage, intact, is_damaged, sequence, positions, state: BTreeMap::new() })
     }
 
     /// Gives the image that a leg's blocks go to.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::files::unreadable;
 use crate::{
     files::paths,
-    libvirt::needs::{self, Manifest, pools::Pool},
+    libvirt::needs::{self, Manifest, pools::Pool, variables::VARSTORE_DIRECTORY},
     preflight::Finding,
 };
 
@@ -69,6 +69,7 @@ impl<'a> Allowed<'a> {
         }
         let of_libvirt = [
             needs::NVRAM_DIRECTORY.into(),
+            VARSTORE_DIRECTORY.into(),
             needs::tpm_directory(self.manifest.vm),
             needs::managed_save(&self.manifest.name),
         ];

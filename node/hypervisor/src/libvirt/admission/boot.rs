@@ -8,7 +8,7 @@ use std::path::Path;
 use roxmltree::{Document, Node};
 use virt::connect::Connect;
 
-use super::{Decision, decide};
+use super::{Decision, Proof, decide_with};
 use crate::{
     libvirt::{
         api::{calls, failure::Failure, xml},
@@ -77,7 +77,7 @@ pub(crate) fn rule_out_restart(assessment: &mut Assessment, reasons: &[Finding])
 /// How a VM would boot here in a recovery, or in a test of one.
 pub(crate) struct Recovered {
     pub(crate) decision: Decision,
-    /// All that concerns the machine. The caller checks the VM's files.
+    /// What concerns the machine, except its boot trial. The caller checks the VM's files.
     pub(crate) findings: Vec<Finding>,
     /// With this host's paths, networks and console ports.
     definition: String,
@@ -133,7 +133,7 @@ pub(crate) fn recovered(
         persistent_xml: Some(on_files.clone()),
         ..manifest.clone()
     };
-    let decision = decide(host, connection, &machine)?;
+    let decision = decide_with(host, connection, &machine, Proof::Trial)?;
     let is_of_boot = |it: &Finding| decision.boot.iter().any(|boot| boot.code == it.code);
     findings.extend(
         decision.assessment.findings.iter().filter(|it| it.blocks || !is_of_boot(it)).cloned(),
@@ -143,6 +143,6 @@ pub(crate) fn recovered(
     let blocks = boots && !runs_here;
     findings.extend(decision.boot.iter().map(|it| Finding { blocks, ..it.clone() }));
     let (definition, on_files) =
-        (decision.rewrite.apply(&text)?, decision.rewrite.apply(&on_files)?);
+        (decision.rewrite.apply_for_boot(&text)?, decision.rewrite.apply_for_boot(&on_files)?);
     Ok(Recovered { decision, findings, definition, on_files })
 }

@@ -4,7 +4,7 @@
 
 use virt::connect::Connect;
 
-use super::{Decision, boots_with_its_disks, examine};
+use super::{Decision, Proof, boots_with_its_disks, examine};
 use crate::{
     libvirt::{
         api::failure::Failure,
@@ -23,7 +23,7 @@ pub(super) fn decide_data(
     let examine_items = |is_chosen: &dyn Fn(&Item) -> bool| {
         let mut bare = Manifest { live_xml: None, persistent_xml: None, ..manifest.clone() };
         bare.retain_items(is_chosen);
-        examine(host, connection, &bare)
+        examine(host, connection, &bare, Proof::Trial)
     };
     let mut refused = Vec::new();
     for (index, item) in manifest.items.iter().enumerate().filter(|(_, it)| it.is_in_drive()) {
@@ -42,7 +42,8 @@ pub(super) fn decide_data(
         decision.actions.insert(index, Action::Blocked);
         decision.assessment.files.insert(index, left_out(item));
     }
-    let findings = examine(host, connection, &at_next_boot(manifest))?.assessment.findings;
+    let findings =
+        examine(host, connection, &at_next_boot(manifest), Proof::Trial)?.assessment.findings;
     let warning = |Finding { code, problem, fix, .. }| {
         Finding::warning(&code, format!("its present definition cannot boot there: {problem}"), fix)
     };
@@ -61,7 +62,7 @@ pub(super) fn allows_restart(
         && next.items.len() < manifest.items.len()
         && manifest.snapshots.is_none()
         && boots_with_its_disks(manifest)
-        && examine(host, connection, &next)?.assessment.allows_restart)
+        && examine(host, connection, &next, Proof::Capabilities)?.assessment.allows_restart)
 }
 
 fn at_next_boot(manifest: &Manifest) -> Manifest {

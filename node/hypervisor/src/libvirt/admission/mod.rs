@@ -14,6 +14,7 @@ mod ports;
 pub(super) mod presence;
 pub(super) mod replicas;
 mod space;
+mod substitutes;
 mod way_back;
 
 #[cfg(test)]
@@ -47,7 +48,7 @@ use crate::{
         },
         records::arrival::Arrival,
     },
-    preflight::{Assessment, Disposition, FileDecision, Finding, Mapping},
+    preflight::{Assessment, Disposition, FileDecision, Finding, MachineType, Mapping},
 };
 
 pub(super) use self::{
@@ -83,7 +84,31 @@ pub(super) fn decide(
     connection: &Connect,
     manifest: &Manifest,
 ) -> Result<Decision, Failure> {
-    let mut decision = examine(host, connection, manifest)?;
+    decide_with(host, connection, manifest, Proof::of(manifest))
+}
+
+/// What shows that this host can provide a VM's virtual hardware.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Proof {
+    /// libvirt's capabilities, since a migration cannot wait for a trial.
+    Capabilities,
+    /// A boot trial, which the caller sees to.
+    Trial,
+}
+
+impl Proof {
+    fn of(manifest: &Manifest) -> Self {
+        if manifest.is_round() { Self::Trial } else { Self::Capabilities }
+    }
+}
+
+fn decide_with(
+    host: &Host,
+    connection: &Connect,
+    manifest: &Manifest,
+    proof: Proof,
+) -> Result<Decision, Failure> {
+    let mut decision = examine(host, connection, manifest, proof)?;
     if manifest.is_round() && !decision.assessment.passes() {
         decision = boot_only::decide_data(host, connection, manifest)?.unwrap_or(decision);
     } else if !decision.assessment.passes() {
@@ -94,7 +119,12 @@ pub(super) fn decide(
     Ok(decision)
 }
 
-fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Decision, Failure> {
+fn examine(
+    host: &Host,
+    connection: &Connect,
+    manifest: &Manifest,
+    proof: Proof,
+) -> Result<Decision, Failure> {
     let pools = Pool::all(connection)?;
     let arrivals = host.records.other_arrivals(manifest.vm);
     let mut findings = manifest.findings.clone();
@@ -109,6 +139,9 @@ fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Dec
         Rewrite { mapping: mapping(host, manifest, &pools, &mut findings), ..Rewrite::default() };
 
     let volumes = home::adapt(host, manifest, &mut rewrite, &mut findings)?;
+    let offered = host.emulators.get(connection)?;
+    let substitutes = substitutes::adapt(&offered, manifest, &mut rewrite)?;
+    findings.extend(substitutes.changes);
     let own = home::of_returning(host, manifest).and_then(|it| it.ties);
     let (mapping, comes_home) = (rewrite.mapping.clone(), own.is_some());
     let (inspector, settings) =
@@ -196,15 +229,20 @@ fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Dec
     let skipped =
         if manifest.is_round() { manifest.definitions().count().saturating_sub(1) } else { 0 };
     for (index, text) in manifest.definitions().enumerate().skip(skipped) {
-        let text = rewrite.apply(text)?;
+        let has_memory = index == 0 && manifest.live_xml.is_some() && !manifest.is_round();
+        let text = if has_memory { rewrite.apply(text)? } else { rewrite.apply_for_boot(text)? };
         let document = xml::parse(&text)?;
-        let (domain, has_memory) = (
-            document.root_element(),
-            index == 0 && manifest.live_xml.is_some() && !manifest.is_round(),
-        );
-        let running = has_memory && manifest.run.is_some();
-        let of_machine =
-            machine::check(connection, domain, manifest, has_memory, &boot::roots(&parsed))?;
+        let (domain, running) = (document.root_element(), has_memory && manifest.run.is_some());
+        let destination = machine::Destination {
+            connection,
+            site: &settings.site,
+            may_change_machine: mapping.machine == MachineType::Nearest,
+            processor: offered.processor.as_deref(),
+            has_trial: proof == Proof::Trial,
+            waiting: &boot::roots(&parsed),
+        };
+        let mut of_machine = destination.check(domain, manifest, has_memory)?;
+        of_machine.extend(substitutes.live.iter().filter(|_| has_memory).cloned());
         migration_only.retain(|it| !of_machine.contains(it));
         migration_only.extend(of_machine.iter().filter(|_| has_memory).cloned());
         live_only.retain(|it| !of_machine.contains(it));
@@ -229,6 +267,7 @@ fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Dec
     let persistent =
         manifest.persistent_xml.as_deref().map(|text| rewrite.apply(text)).transpose()?;
     let boot = persistent.map(|text| boot::check(&text, &waiting)).transpose()?.unwrap_or_default();
+    let boot = [boot, substitutes.boot].concat();
 
     // A shut-off VM's images are copied with their snapshots.
     let blocks_boot =

@@ -113,6 +113,7 @@ impl Hosts {
             copy_storage: true,
             may_lose_snapshots: false,
             host_cpu: None,
+            processor: None,
             libvirt_version: 0,
             addresses: Vec::new(),
             mappings: BTreeMap::new(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use virt::{
     connect::Connect,
     domain::Domain,
-    error::{Error, ErrorNumber},
+    error::{Error, ErrorDomain, ErrorNumber},
 };
 
 use super::{
@@ -136,6 +136,14 @@ pub(crate) fn is_absent(error: &Error) -> bool {
 /// Whether libvirt says that what was asked does not fit the domain's present state.
 pub(crate) fn is_wrong_state(error: &Error) -> bool {
     error.code() == ErrorNumber::OperationInvalid.into()
+}
+
+/// Whether QEMU or the guest agent has answered a command with an error, so that the command has had no effect.
+pub(crate) fn is_declined(error: &Error) -> bool {
+    // Before 11.2, libvirt has no code of its own for the agent's errors.
+    error.code() == ErrorNumber::AgentCommandFailed.into()
+        || error.code() == ErrorNumber::InternalError.into()
+            && error.domain() == ErrorDomain::Qemu.into()
 }
 
 pub(crate) fn refused(what: &str, reason: impl Into<String>) -> HypervisorError {

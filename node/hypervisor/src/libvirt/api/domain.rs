@@ -122,6 +122,12 @@ pub(crate) fn definition_of(domain: &Domain) -> Result<String, virt::error::Erro
     domain.xml_desc(next_start(domain)? | sys::VIR_DOMAIN_XML_SECURE)
 }
 
+/// The same without what libvirt adds by itself, which an earlier release may not know.
+pub(crate) fn migratable_definition(domain: &Domain) -> Result<String, virt::error::Error> {
+    domain
+        .xml_desc(next_start(domain)? | sys::VIR_DOMAIN_XML_SECURE | sys::VIR_DOMAIN_XML_MIGRATABLE)
+}
+
 /// The flag that gives the definition for a domain's next start.
 ///
 /// libvirt keeps the last definition of a guest that was undefined while it ran, and never updates it. Unlike the guest's

@@ -54,7 +54,9 @@ pub(crate) fn describe(xml: &str) -> Result<Description, String> {
     let at = |parent, name| {
         domain.into_iter().flat_map(move |it| named(it, parent)).flat_map(move |it| named(it, name))
     };
-    let has_variables = at("os", "nvram").any(|it| it.attribute("type") != Some("network"));
+    let has_variables = at("os", "nvram")
+        .chain(at("os", "varstore"))
+        .any(|it| it.attribute("type") != Some("network"));
     let mut backends = at("devices", "tpm").flat_map(|it| named(it, "backend"));
     let has_tpm = backends.any(|it| it.attribute("type") == Some("emulator"));
     let kept = [(has_variables, "its firmware's variables"), (has_tpm, "its TPM's state")];

@@ -68,6 +68,12 @@ pub(crate) fn remove_bitmaps(domain: &Domain, image: &Path) -> Result<(), Failur
     Ok(())
 }
 
+/// Whether any of the guest's images has a dirty bitmap of this name.
+pub(crate) fn has_bitmap(domain: &Domain, name: &str) -> Result<bool, Failure> {
+    let nodes = nodes(domain)?;
+    Ok(items(&nodes).flat_map(|it| items(&it["dirty-bitmaps"])).any(|it| it["name"] == name))
+}
+
 /// Waits for a block job, which goes on if this gives up. `is_ready` gives `None` once the job is gone.
 pub(crate) fn await_ready(
     is_ready: impl Fn() -> Result<Option<bool>, Failure>,

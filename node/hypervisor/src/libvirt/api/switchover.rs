@@ -7,12 +7,14 @@
 //! Invariant: *while a guest's memory flows, the note says what its QEMU was told*: it is written or removed before
 //! every migration call. At other times it means nothing, and it ends with the guest's run.
 
+use serde_json::json;
 use virt::{
     domain::Domain,
     error::{Error, ErrorNumber},
     sys,
 };
 
+use super::{calls, monitor};
 use crate::MigrationOrder;
 
 const NAMESPACE: &str = "urn:lifeboat:switchover:1";
@@ -83,10 +85,17 @@ pub(crate) fn bandwidth(domain: &Domain) -> Result<Option<u64>, Error> {
     }
 }
 
-/// Whether a migration failed because the libvirt at either end (before 11.1) or the guest's QEMU (before 8.2) knows
-/// no such bandwidth. They say so before anything flows, and name it in every language.
-pub(crate) fn is_unknown(reason: &str) -> bool {
-    reason.contains("avail.switchover") || reason.contains("avail-switchover")
+/// Whether a migration may have failed because the libvirt at either end (before 11.1) or the guest's QEMU (before 8.2)
+/// knows no such bandwidth. They refuse it before anything flows.
+pub(crate) fn may_be_unknown(domain: &Domain, error: &Error) -> bool {
+    let is_unknown_to_qemu = || {
+        monitor::execute(domain, "query-migrate-parameters", json!({}))
+            .is_ok_and(|it| it.get("avail-switchover-bandwidth").is_none())
+    };
+    [ErrorNumber::ArgumentUnsupported, ErrorNumber::InvalidArg]
+        .map(Into::into)
+        .contains(&error.code())
+        || calls::is_declined(error) && is_unknown_to_qemu()
 }
 
 fn note(mib_per_sec: u64) -> String {
@@ -127,12 +136,5 @@ mod tests {
     fn a_note_is_read_again() {
         assert_eq!(noted(&note(23)), Some(23 * MIB));
         assert_eq!([noted(&note(0)), noted("<bandwidth/>"), noted("")], [None; 3]);
-    }
-
-    #[test]
-    fn older_versions_are_known_by_their_refusal() {
-        assert!(is_unknown("parameter 'bandwidth.avail.switchover' not supported"));
-        assert!(is_unknown("Parameter 'avail-switchover-bandwidth' is unexpected"));
-        assert!(!is_unknown("Migration paused before switchover"));
     }
 }

@@ -1,5 +1,6 @@
-//! Short ways to query libvirt's XML documents.
+//! Short ways to query libvirt's XML documents, and to copy from them.
 
+use quick_xml::escape::escape;
 use roxmltree::{Document, Node};
 
 use super::failure::Failure;
@@ -46,4 +47,20 @@ impl<'a> Query<'a> for Node<'a, 'a> {
 /// An element as it stands in its document.
 pub(crate) fn source_text<'a>(node: Node<'a, 'a>) -> &'a str {
     &node.document().input_text()[node.range()]
+}
+
+/// The children with these names, as they stand.
+pub(crate) fn parts<'a>(node: Node<'a, 'a>, names: &str) -> String {
+    let is_named = |child: &Node<'_, '_>| {
+        child.tag_name().namespace().is_none()
+            && names.split(' ').any(|name| child.has_tag_name(name))
+    };
+    node.children().filter(is_named).map(source_text).collect()
+}
+
+/// The same element with other content.
+pub(crate) fn refilled<'a>(node: Node<'a, 'a>, content: &str) -> String {
+    let attributes: String =
+        node.attributes().map(|it| format!(" {}='{}'", it.name(), escape(it.value()))).collect();
+    format!("<{0}{attributes}>{content}</{0}>", node.tag_name().name())
 }

@@ -211,10 +211,10 @@ fn resources<'a>(node: Node<'a, 'a>, pools: &[Pool], stage: Stage) -> Vec<Demand
                     _ => Purpose::Other,
                 })
             }
-            ("backend", "source", "path") => path(raw(true)),
+            ("backend", "source", "path") | ("os", "varstore", "path") => path(raw(true)),
             (_, "log", "file") => path(Purpose::Log),
             (_, "graphics" | "listen", "socket") => path(Purpose::Socket),
-            (_, "nvram", "template") | (_, "rom", "file") => path(Purpose::Firmware),
+            (_, "nvram" | "varstore", "template") | (_, "rom", "file") => path(Purpose::Firmware),
             (_, "entry" | "memory", "file") => path(raw(false)),
             (_, "console", "tty") | ("filesystem", "target", "dir") => continue,
             _ if among(key, PATH_ATTRIBUTES) || value.contains('/') && !among(key, FREE_TEXT) => {

@@ -82,7 +82,10 @@ impl Inspector {
     ) -> Result<Self, Failure> {
         let settings = host.settings();
         let mut rules = settings.confinement.clone();
-        rules.emulators.extend(host.emulators.get(connection)?);
+        let offered = host.emulators.get(connection)?;
+        rules
+            .emulators
+            .extend(BTreeSet::from_iter(offered.emulators.iter().map(|it| it.path.clone())));
         let (pools, excluded): (Vec<Pool>, Vec<Pool>) = pools
             .iter()
             .cloned()

@@ -10,7 +10,7 @@ use crate::{
     files::{access, if_present, image::Qcow2, paths},
     libvirt::{
         api::failure::Failure,
-        needs::{self, Backend, Item, Role},
+        needs::{self, Backend, Item, Role, variables::VARSTORE_DIRECTORY},
     },
     preflight::{Finding, Mapping},
 };
@@ -143,7 +143,11 @@ fn is_storage(inspector: &Inspector, path: &Path, resolved: &Path) -> bool {
         .pools
         .iter()
         .filter(|pool| pool.holds_files() || ["logical", "zfs"].contains(&pool.kind.as_str()));
-    let of_libvirt = [needs::NVRAM_DIRECTORY.into(), needs::tpm_directory(inspector.vm)];
+    let of_libvirt = [
+        needs::NVRAM_DIRECTORY.into(),
+        VARSTORE_DIRECTORY.into(),
+        needs::tpm_directory(inspector.vm),
+    ];
     let roots = Vec::from_iter(
         pools
             .filter_map(|pool| pool.directory.clone())

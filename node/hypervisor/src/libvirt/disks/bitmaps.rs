@@ -12,7 +12,7 @@ use super::overlay;
 use crate::{
     files::{at, image},
     libvirt::{
-        api::{failure::Failure, jobs::Checkpoint},
+        api::{failure::Failure, jobs::Checkpoint, monitor},
         needs::{Item, Manifest},
     },
 };
@@ -87,6 +87,7 @@ pub(crate) fn may_be_stored(manifest: &Manifest, lineage: u64) -> bool {
 
 /// Removes the bitmaps of this name from all of a VM's images that have one.
 pub(crate) fn remove(domain: &Domain, manifest: &Manifest, name: &str) -> Result<(), Failure> {
+    let mut refusal = None;
     for item in manifest.items.iter().filter(|item| item.writable && item.header().is_some()) {
         if !item.changing {
             image::remove_bitmaps(item.path(), |it| it == name)?;
@@ -95,13 +96,14 @@ pub(crate) fn remove(domain: &Domain, manifest: &Manifest, name: &str) -> Result
             let checkpoint = declare(domain, &xml)?;
             if let Err(error) = checkpoint.delete(0) {
                 checkpoint.delete(sys::VIR_DOMAIN_CHECKPOINT_DELETE_METADATA_ONLY)?;
-                if !error.message().contains("not found") {
-                    return Err(error.into());
-                }
+                refusal = Some(error);
             }
         }
     }
-    Ok(())
+    match refusal {
+        Some(error) if monitor::has_bitmap(domain, name)? => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Removes all of Lifeboat's bitmaps from an image. False if a QEMU has it open.

@@ -4,6 +4,7 @@ pub(super) mod bitmaps;
 pub(super) mod memory_bitmaps;
 pub(super) mod overlay;
 pub(super) mod retired;
+mod secret;
 pub(super) mod staging;
 pub(super) mod teardown;
 pub(super) mod throttle;

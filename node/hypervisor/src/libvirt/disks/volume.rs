@@ -1,10 +1,8 @@
 //! Reads and writes a [`Volume`] through `qemu-nbd`, with the credentials that libvirt has on this host.
 
 use std::{
-    fs::File,
-    io::{self, Write},
+    io,
     ops::Range,
-    os::fd::AsRawFd,
     path::{Path, PathBuf},
 };
 
@@ -13,9 +11,9 @@ use lifeboat_replica::{
     ranges::between,
 };
 use roxmltree::Node;
-use rustix::fs::{MemfdFlags, memfd_create};
-use virt::{connect::Connect, sys};
+use virt::connect::Connect;
 
+use super::secret::{self, Secret};
 use crate::{
     files::{
         chunks::CHUNK_BYTES,
@@ -31,14 +29,10 @@ use crate::{
     },
 };
 
-/// The id of QEMU's object for a password.
-const SECRET: &str = "lifeboat";
-
 /// A volume as QEMU's tools open it.
 pub(crate) struct Opener {
     options: String,
-    /// Only in memory, and never on a command line.
-    secret: Option<File>,
+    secret: Option<Secret>,
     /// That of a file or a block device.
     pub(crate) path: Option<PathBuf>,
     is_rbd: bool,
@@ -73,7 +67,10 @@ impl Opener {
             options.map(|(key, value)| format!(",file.{key}={}", value.replace(',', ",,")));
         Ok(Self {
             options: format!("driver={format}{}", String::from_iter(options)),
-            secret: source.first("auth/secret").map(|it| secret(connection, it)).transpose()?,
+            secret: source
+                .first("auth/secret")
+                .map(|it| Secret::find(connection, it))
+                .transpose()?,
             path,
             is_rbd: source.attribute("protocol") == Some("rbd") && format == "raw",
         })
@@ -95,11 +92,7 @@ impl Opener {
     }
 
     fn arguments(&self) -> Vec<String> {
-        let object = |it: &File| {
-            let file = format!("/proc/{}/fd/{}", std::process::id(), it.as_raw_fd());
-            format!("--object=secret,id={SECRET},file={file}")
-        };
-        self.secret.iter().map(object).collect()
+        self.secret.iter().flat_map(Secret::arguments).collect()
     }
 }
 
@@ -142,7 +135,7 @@ fn options<'a>(
                 set(&format!("server.{index}.port"), host.attribute("port").or(Some("0")));
             }
             set("user", user);
-            set("key-secret", user.map(|_| SECRET));
+            set("key-secret", user.map(|_| secret::ID));
             set("auth-client-required.0", user.map(|_| "cephx"));
             set("auth-client-required.1", user.map(|_| "none"));
         }
@@ -157,7 +150,7 @@ fn options<'a>(
             set("lun", Some(lun));
             set("initiator-name", source.attribute_at("initiator/iqn", "name"));
             set("user", user);
-            set("password-secret", user.map(|_| SECRET));
+            set("password-secret", user.map(|_| secret::ID));
         }
         "nbd" if source.attribute("tls") != Some("yes") => {
             set("server.type", Some(if host("socket").is_some() { "unix" } else { "inet" }));
@@ -169,32 +162,6 @@ fn options<'a>(
         other => return Err(unsupported(&format!("a disk on {other}"))),
     }
     Ok(all)
-}
-
-/// The value of one of libvirt's secrets.
-fn secret<'a>(connection: &Connect, named: Node<'a, 'a>) -> Result<File, Failure> {
-    let is_ceph = named.attribute("type") == Some("ceph");
-    let kind =
-        if is_ceph { sys::VIR_SECRET_USAGE_TYPE_CEPH } else { sys::VIR_SECRET_USAGE_TYPE_ISCSI };
-    let secret = match named.attribute("uuid") {
-        Some(uuid) => connection.lookup_secret_by_uuid_string(uuid)?,
-        None => connection.lookup_secret_by_usage(
-            kind.cast_signed(),
-            named.attribute("usage").unwrap_or_default(),
-        )?,
-    };
-    let value = match secret.value(0) {
-        Ok(value) => value,
-        // libvirt gives a private secret only to its own QEMU, and stores it in this file.
-        Err(error) => {
-            std::fs::read(format!("/etc/libvirt/secrets/{}.base64", secret.uuid_string()?))
-                .ok()
-                .and_then(|it| data_encoding::BASE64.decode(it.trim_ascii()).ok())
-                .ok_or(error)?
-        }
-    };
-    let mut file = File::from(memfd_create(SECRET, MemfdFlags::CLOEXEC).map_err(io::Error::from)?);
-    Ok(file.write_all(&value).map(|()| file)?)
 }
 
 /// The ranges of a disk that may have data.

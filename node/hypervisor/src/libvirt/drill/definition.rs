@@ -12,9 +12,9 @@ use crate::{
         api::{
             domain::{AGENT_CHANNEL, id_of_copy},
             failure::Failure,
-            xml::{self, Query, source_text},
+            xml::{self, Query, parts, refilled, source_text},
         },
-        needs::{self, networks},
+        needs::{self, networks, variables},
         records::{history::Selected, replica::Held},
     },
 };
@@ -48,24 +48,13 @@ pub(super) struct Disk<'a> {
     pub(super) chain: &'a [Layer],
 }
 
-/// The children with these names, as they stand.
-fn parts<'a>(node: Node<'a, 'a>, names: &str) -> String {
-    let is_named = |child: &Node<'_, '_>| {
-        child.tag_name().namespace().is_none()
-            && names.split(' ').any(|name| child.has_tag_name(name))
-    };
-    node.children().filter(is_named).map(source_text).collect()
-}
-
-/// The same element with other content.
-fn refilled<'a>(node: Node<'a, 'a>, content: &str) -> String {
-    let attributes: String =
-        node.attributes().map(|it| format!(" {}='{}'", it.name(), escape(it.value()))).collect();
-    format!("<{0}{attributes}>{content}</{0}>", node.tag_name().name())
-}
-
 fn quoted(path: &Path) -> String {
     escape(path.to_string_lossy()).into_owned()
+}
+
+/// Where the copy with this UUID has its UEFI variables.
+pub(super) fn variables_of(id: VmId) -> PathBuf {
+    Path::new(needs::NVRAM_DIRECTORY).join(format!("{PREFIX}{id}"))
 }
 
 fn short_hash(text: &str) -> String {
@@ -127,27 +116,29 @@ impl<'a> Blueprint<'a> {
             return Err(Failure::Refused("a copy could write to its firmware image; make the loader read-only, with an <nvram>".into()));
         }
         let mut content = parts(os, OS);
-        if let Some(nvram) = os.first("nvram") {
-            let file = Path::new(needs::NVRAM_DIRECTORY).join(format!("{PREFIX}{}", self.id));
-            let named = nvram
-                .attribute_at("source", "file")
-                .or(nvram.text())
-                .and_then(|it| paths::resolve(it.as_ref()).ok());
-            let format = escape(nvram.attribute("format").unwrap_or("raw"));
-            match self.selected.point.state.iter().find(|held| Some(&held.path) == named.as_ref()) {
-                Some(held) => {
-                    let template = nvram
-                        .attribute("template")
-                        .map(|it| format!(" template='{}'", escape(it)))
-                        .unwrap_or_default();
-                    content +=
-                        &format!("<nvram format='{format}'{template}>{}</nvram>", quoted(&file));
-                    self.state.push((held, file));
-                }
-                None => self.warnings.push("the copy lacks the NVRAM, which has no replica".into()),
-            }
-        }
+        content.extend(os.parent().and_then(|domain| self.variables(domain)));
         Ok(refilled(os, &content))
+    }
+
+    /// The copy always names a file of its own, since libvirt would leave one behind that it has chosen.
+    fn variables<'x>(&mut self, domain: Node<'x, 'x>) -> Option<String> {
+        let (original, nvram) = (variables::file(domain), domain.first("os/nvram"));
+        if original.is_none() && nvram.is_none() {
+            return None;
+        }
+        let file = variables_of(self.id);
+        let original = original.and_then(|it| paths::resolve(&it).ok());
+        match self.selected.point.state.iter().find(|held| Some(&held.path) == original.as_ref()) {
+            Some(held) => self.state.push((held, file.clone())),
+            None => self.warnings.push("the copy lacks the NVRAM, which has no replica".into()),
+        }
+        let template = variables::template(domain).map(|it| format!(" template='{}'", escape(it)));
+        let (template, file) = (template.unwrap_or_default(), quoted(&file));
+        let format = escape(nvram.and_then(|it| it.attribute("format")).unwrap_or("raw"));
+        Some(match domain.first("os/varstore") {
+            Some(_) => format!("<varstore path='{file}'{template}/>"),
+            None => format!("<nvram format='{format}'{template}>{file}</nvram>"),
+        })
     }
 
     /// `None` if the guest may miss it.

@@ -265,6 +265,7 @@ fn remove(host: &Host, connection: &Connect, vm: VmId) -> Result<(), Failure> {
         )?;
     }
     copy.files.iter().try_for_each(|file| durable::remove(file))?;
+    durable::remove(&definition::variables_of(id_of_copy(vm)))?;
     let tpm = needs::tpm_directory(id_of_copy(vm));
     if_present(fs::remove_dir_all(&tpm))?;
     durable::sync(paths::directory(&tpm))?;

@@ -60,6 +60,7 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
         copy_storage: host.config.storage == Storage::Local,
         may_lose_snapshots: false,
         host_cpu: None,
+        processor: None,
         libvirt_version: connection.lib_version()?,
         addresses: host.settings().addresses.clone(),
         mappings: host.settings().mappings.clone(),
@@ -225,6 +226,9 @@ pub(crate) fn add_evidence(
     let host_cpu =
         manifest.definitions().next().map(|text| machine::offered_cpu(&connection, text));
     manifest.host_cpu = host_cpu.transpose()?.flatten();
+    if manifest.host_cpu.is_none() {
+        manifest.processor.clone_from(&host.emulators.get(&connection)?.processor);
+    }
     let residents = match manifest.items.iter().any(|item| item.role == Role::Disk) {
         true => Resident::all_but(
             manifest.vm,

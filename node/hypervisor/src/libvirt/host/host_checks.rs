@@ -10,7 +10,7 @@ use std::{
 use virt::connect::Connect;
 
 use crate::{
-    files::{image, status::Filesystem},
+    files::status::Filesystem,
     libvirt::{
         api::{
             failure::Failure,
@@ -18,13 +18,13 @@ use crate::{
             xml::{self, Query},
         },
         disks::overlay,
-        host::Host,
+        host::{Host, programs},
         needs::pools::Pool,
     },
     preflight::Finding,
 };
 
-/// The first with synchronous disk mirroring.
+/// The first with synchronous disk mirroring, which no capability shows.
 const OLDEST_LIBVIRT: u32 = 8_000_000;
 /// The link outage that a migration should survive, in seconds.
 const WANTED_KEEPALIVE: i64 = 120;
@@ -43,13 +43,8 @@ pub(crate) fn run(host: &Host, connection: &Connect) -> Result<Vec<Finding>, Fai
             format!("libvirt {}.{} is too old", version / 1_000_000, version / 1000 % 1000);
         findings.push(Finding::blocker("libvirt-version", problem, "upgrade to 8.0 or later"));
     }
-    if !image::has_qemu_img() {
-        findings.push(Finding::warning(
-            "qemu-img-missing",
-            "qcow2 images cannot be received without qemu-img",
-            "install qemu-utils or qemu-img",
-        ));
-    }
+    findings.extend(programs::missing());
+    findings.extend(programs::lacking_backups(connection, None));
     let read =
         |name: &str| fs::read_to_string(Path::new("/etc/libvirt").join(name)).unwrap_or_default();
     for file in [

@@ -3,8 +3,9 @@
 mod at_risk;
 pub(super) mod autostart;
 pub(super) mod describe;
-mod emulators;
+pub(super) mod emulators;
 mod failed_boots;
+pub(super) mod firmware;
 pub(super) mod guests;
 pub(super) mod homes;
 pub(super) mod host_checks;
@@ -13,10 +14,13 @@ pub(super) mod metadata;
 pub(crate) mod obstacles;
 pub(crate) mod page_sources;
 pub(super) mod policies;
+pub(super) mod programs;
 pub(super) mod started;
+pub(super) mod state_digests;
 pub(super) mod switches;
 pub(crate) mod templates;
 pub(super) mod ties;
+pub(super) mod trials;
 pub(super) mod volumes;
 mod waiting_boots;
 
@@ -52,6 +56,8 @@ pub(crate) struct Host {
     pub(crate) at_risk: at_risk::AtRisk,
     pub(crate) activity: Activity,
     pub(crate) digests: Digests,
+    pub(crate) state_digests: state_digests::StateDigests,
+    pub(crate) trials: trials::Trials,
     pub(crate) estimates: Estimates,
     pub(crate) listed: Listed,
     pub(crate) assessed: page_sources::Assessed,
@@ -80,6 +86,8 @@ impl Host {
             },
             at_risk: at_risk::AtRisk::open(config.definitions.with_file_name("at-risk")),
             digests: Digests::default(),
+            state_digests: state_digests::StateDigests::default(),
+            trials: trials::Trials::default(),
             estimates: Estimates::default(),
             listed: Listed::default(),
             assessed: page_sources::Assessed::default(),

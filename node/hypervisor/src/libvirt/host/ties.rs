@@ -18,6 +18,7 @@ use crate::{
             pools::Pool,
             references, survey,
             ties::{Mark, Port, Ties},
+            variables,
             volumes::Volume,
             wiring::{self, Wiring},
         },
@@ -73,7 +74,7 @@ pub(super) fn of(
     for item in manifest.items.iter().filter(|it| it.local().is_some()) {
         let is_volume = ties.volumes.iter().any(|it| Some(&it.target) == item.target.as_ref());
         let is_nvram = item.role == Role::DeviceState
-            && domains.iter().any(|it| it.text_at("os/nvram").map(Path::new) == Some(item.path()));
+            && domains.iter().any(|it| variables::file(*it).as_deref() == Some(item.path()));
         // These managers keep a kernel in the VM's own directory.
         let is_boot_file = item.role == Role::Media && own.is_some();
         if is_volume

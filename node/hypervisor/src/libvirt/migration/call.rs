@@ -197,8 +197,12 @@ impl Call {
             self.flags &= !sys::VIR_MIGRATE_AUTO_CONVERGE;
         }
         let result = match self.migrate(&domain, offer.terms) {
-            Err(error) if switchover::is_unknown(error.message()) => {
+            Err(error)
+                if offer.terms.bandwidth.is_some()
+                    && switchover::may_be_unknown(&domain, &error) =>
+            {
                 tracing::info!(%vm, reason = error.message(), "from now on QEMU measures the bandwidth for a switchover itself");
+                let code = error.code();
                 let driver = offer.driver.upgrade().ok_or_else(|| text(error))?;
                 driver.bandwidth_refused.store(true, Relaxed);
                 offer.otherwise.prepare(&domain).map_err(text)?;
@@ -206,7 +210,12 @@ impl Call {
                     return Err("the migration was aborted".into());
                 }
                 drop(driver);
-                self.migrate(&domain, offer.otherwise)
+                self.migrate(&domain, offer.otherwise).inspect_err(|again| {
+                    // Then something else was refused.
+                    if let Some(driver) = offer.driver.upgrade().filter(|_| again.code() == code) {
+                        driver.bandwidth_refused.store(false, Relaxed);
+                    }
+                })
             }
             result => result,
         };

@@ -98,7 +98,9 @@ impl Receiver<'_> {
             homes::prepare_ports(self.host, self.manifest.vm)?;
         }
         match &finish.definition {
-            Some(definition) => self.define(&inspector, definition, &finish)?,
+            Some(text) => {
+                self.define(&inspector, &self.decision.rewrite.change_machine(text)?, &finish)?
+            }
             None => self.prepare_for_guest().and_then(|()| self.permit(inspector, channels))?,
         }
         self.channel.send(&())?;

@@ -200,7 +200,7 @@ fn exchange<'a>(
         .is_persistent()?
         .then(|| domain.xml_desc(EXPORTED | sys::VIR_DOMAIN_XML_INACTIVE))
         .transpose()?;
-    let adapted = definition.as_deref().map(|text| sent.rewrite.apply(text)).transpose()?;
+    let adapted = definition.as_deref().map(|it| sent.rewrite.apply_for_boot(it)).transpose()?;
     sent.record(&migrations.host, &domain, boots)?;
     let mirrored = Vec::from_iter(guest.iter().flat_map(Guest::names).cloned());
     channel.send(&Finish {
@@ -398,7 +398,8 @@ impl Sent {
         // Both or neither: given only a live definition, some versions of libvirt make it the persistent one.
         let inactive = domain.xml_desc(EXPORTED | next_start(domain)?)?;
         let definition = definition.unwrap_or(&inactive);
-        let persistent = self.rewrite.apply(&self.with_overlays(definition, &live, in_batches)?)?;
+        let persistent =
+            self.rewrite.apply_for_boot(&self.with_overlays(definition, &live, in_batches)?)?;
         let differs = adapted != live || persistent != definition;
         let thin = whole().filter(|(_, local)| {
             mirrors_holes && (local.is_sparse_raw() || local.header.is_some())

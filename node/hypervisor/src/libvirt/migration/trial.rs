@@ -29,7 +29,7 @@ use crate::{
         },
         disks::staging,
         durable,
-        needs::{self, resources, rewrite},
+        needs::{self, resources, rewrite, variables},
         transfer::receiver::Receiver,
     },
 };
@@ -135,8 +135,8 @@ fn prepare(
 
 /// `None` if the NVRAM is no file.
 fn copy_nvram<'a>(domain: Node<'a, 'a>, scratch: &mut Scratch) -> io::Result<Option<PathBuf>> {
-    let named = domain.attribute_at("os/nvram/source", "file").or(domain.text_at("os/nvram"));
-    let Some(original) = named.map(Path::new).filter(|it| it.is_file()) else { return Ok(None) };
+    let named = variables::file(domain);
+    let Some(original) = named.as_deref().filter(|it| it.is_file()) else { return Ok(None) };
     let copy = scratch.beside(original)?;
     fs::copy(original, &copy).map_err(at(&copy))?;
     copy_access(original, &copy).map(|()| Some(copy))

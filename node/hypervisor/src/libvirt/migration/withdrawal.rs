@@ -25,7 +25,7 @@ use crate::{
         },
         drill, durable,
         host::{Host, autostart},
-        needs::{self, pools::Pool, references},
+        needs::{self, pools::Pool, references, variables::VARSTORE_DIRECTORY},
         records::{arrival::Absence, replica},
         replicas::{media, withdrawal},
     },
@@ -134,7 +134,7 @@ fn list_files(host: &Host, mut directories: BTreeSet<PathBuf>, outcome: &mut Wit
         directories.extend(replica.owned.iter().map(|it| paths::directory(it).to_owned()));
         outcome.base_images.extend(replica.needs.into_iter().filter(|it| it.exists()));
     }
-    directories.insert(needs::NVRAM_DIRECTORY.into());
+    directories.extend([needs::NVRAM_DIRECTORY, VARSTORE_DIRECTORY].map(PathBuf::from));
     directories.insert(paths::directory(&needs::managed_save("any")).to_owned());
     let directories =
         BTreeSet::from_iter(directories.iter().filter_map(|it| it.canonicalize().ok()));

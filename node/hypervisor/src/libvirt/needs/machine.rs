@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, path::Path};
 use roxmltree::Node;
 use virt::{connect::Connect, error::Error};
 
-use super::{Manifest, Role, resources};
+use super::{Manifest, Role, resources, variables};
 use crate::{
     libvirt::api::{
         failure::Failure,
@@ -15,76 +15,146 @@ use crate::{
     preflight::Finding,
 };
 
-/// `has_memory`: whether the guest continues from its memory, and so needs exactly the CPU that it has now.
-/// `waiting`: the VMs that are about to boot here.
-pub(crate) fn check<'a>(
-    connection: &Connect,
-    domain: Node<'a, 'a>,
-    manifest: &Manifest,
-    has_memory: bool,
-    waiting: &[Node<'a, 'a>],
-) -> Result<Vec<Finding>, Failure> {
-    let mut findings = Vec::new();
-    let has_variables = manifest.items.iter().any(|item| item.role == Role::DeviceState);
-    let template = domain.attribute_at("os/nvram", "template").filter(|_| !has_variables);
-    let roms =
-        domain.all("devices/interface/rom").into_iter().filter_map(|rom| rom.attribute("file"));
-    for file in domain.text_at("os/loader").into_iter().chain(template).chain(roms) {
-        if !Path::new(file).exists() {
+/// This host, for the check of one VM.
+pub(crate) struct Destination<'a> {
+    pub(crate) connection: &'a Connect,
+    pub(crate) site: &'a str,
+    pub(crate) may_change_machine: bool,
+    /// As in [`Manifest::processor`].
+    pub(crate) processor: Option<&'a str>,
+    /// Whether a boot trial judges the CPU and the devices.
+    pub(crate) has_trial: bool,
+    /// The VMs that are about to boot here.
+    pub(crate) waiting: &'a [Node<'a, 'a>],
+}
+
+impl<'a> Destination<'a> {
+    /// `has_memory`: whether the guest continues from its memory, and so needs exactly the CPU that it has now.
+    pub(crate) fn check(
+        &self,
+        domain: Node<'a, 'a>,
+        manifest: &Manifest,
+        has_memory: bool,
+    ) -> Result<Vec<Finding>, Failure> {
+        let mut findings = missing_firmware(domain, manifest);
+        if has_memory && manifest.run.is_some() {
+            findings.extend(lacking_huge_pages(domain, self.waiting));
+            findings.extend(resources::taken_ports(domain));
+            findings.extend(resources::promised(domain, self.waiting));
+        }
+        let text = match capabilities(self.connection, domain) {
+            Ok(text) => text,
+            Err(error) if !self.connection.is_alive()? => return Err(error.into()),
+            Err(error) => {
+                return Ok([findings, vec![self.unsupported(&error, has_memory)]].concat());
+            }
+        };
+        let document = xml::parse(&text)?;
+        let offered = document.root_element();
+        // libvirt ignores an element that it does not know, so no trial would fail.
+        if domain.first("os/varstore").is_some() && offered.first("os/varstore").is_none() {
             findings.push(Finding::blocker(
                 "firmware-missing",
-                format!("the destination lacks the firmware {file}"),
-                "install the same firmware package there",
+                "the destination's libvirt would drop its UEFI variables, which are in a varstore",
+                "install libvirt 12.1 or later there",
             ));
         }
-    }
-    if has_memory && manifest.run.is_some() {
-        findings.extend(lacking_huge_pages(domain, waiting));
-        findings.extend(resources::taken_ports(domain));
-        findings.extend(resources::promised(domain, waiting));
-    }
-    let text = match capabilities(connection, domain) {
-        Ok(text) => text,
-        Err(error) if !connection.is_alive()? => return Err(error.into()),
-        Err(error) => {
-            let problem = format!(
-                "the destination cannot run its emulator or machine type: {}",
-                error.message()
-            );
-            findings.push(Finding::blocker(
-                "machine-unsupported",
-                problem,
-                "install the same or a newer QEMU there",
-            ));
-            return Ok(findings);
+        if !self.has_trial {
+            findings.extend(unsupported_devices(domain, offered));
+            findings.extend(missing_cpu(domain));
+            findings.extend(missing_tpm(domain, offered));
+            findings.extend(self.cpu_mismatch(domain, offered, manifest, has_memory).map(|why| {
+                Finding::blocker(
+                    "cpu-incompatible",
+                    format!("the destination's CPU cannot run it: {why}"),
+                    "give the VM a CPU model that both hosts support (virsh hypervisor-cpu-baseline) and restart it",
+                )
+            }));
         }
+        Ok(findings)
+    }
+
+    fn unsupported(&self, error: &Error, has_memory: bool) -> Finding {
+        let otherwise = match (self.may_change_machine, has_memory) {
+            (false, _) => format!(
+                ", or let VMs boot there with another machine type: `lifeboat config set mapping.{}.machine=nearest`",
+                self.site
+            ),
+            (true, true) => ", or have the VM restarted (see restart.md)".into(),
+            (true, false) => String::new(),
+        };
+        Finding::blocker(
+            "machine-unsupported",
+            format!("the destination cannot run its emulator or machine type: {}", error.message()),
+            format!("install a QEMU there that can{otherwise}"),
+        )
+    }
+
+    fn cpu_mismatch<'o>(
+        &self,
+        domain: Node<'a, 'a>,
+        offered: Node<'o, 'o>,
+        manifest: &Manifest,
+        has_memory: bool,
+    ) -> Option<String> {
+        let Some(own) = host_model(offered) else {
+            let processors = manifest.processor.as_deref().zip(self.processor);
+            return mismatch_by_name(domain, offered, processors.filter(|_| has_memory));
+        };
+        let source = manifest.host_cpu.as_deref();
+        let cpu = required_cpu(domain, source, has_memory).filter(|_| source != Some(&own))?;
+        let refusal = raw::compare_cpu(self.connection, platform(domain), &cpu).err()?;
+        Some(refusal.message().to_owned())
+    }
+}
+
+/// Where libvirt cannot compare CPUs, as on arm64, a model must be one that QEMU has. A guest that sees its host's
+/// processor needs the same one. `processors` are those of the source and of this host.
+fn mismatch_by_name<'a, 'o>(
+    domain: Node<'a, 'a>,
+    offered: Node<'o, 'o>,
+    processors: Option<(&str, &str)>,
+) -> Option<String> {
+    let cpu = domain.first("cpu")?;
+    let model = cpu.text_at("model").filter(|it| !["host", "max"].contains(it));
+    if let Some(model) = model.filter(|_| cpu.attribute("mode").is_none_or(|it| it == "custom")) {
+        let known = offered.all("cpu/mode/model");
+        let is_usable =
+            |it: &Node<'_, '_>| it.text() == Some(model) && it.attribute("usable") != Some("no");
+        return (!known.is_empty() && !known.iter().any(is_usable))
+            .then(|| format!("its QEMU has no model {model}"));
+    }
+    let (theirs, own) = processors.filter(|_| domain.attribute("type") != Some("qemu"))?;
+    (theirs != own).then(|| format!("the guest runs on \"{theirs}\", but that host has \"{own}\""))
+}
+
+fn missing_firmware<'a>(domain: Node<'a, 'a>, manifest: &Manifest) -> Vec<Finding> {
+    let has_variables = manifest.items.iter().any(|item| item.role == Role::DeviceState);
+    let template = variables::template(domain).filter(|_| !has_variables);
+    let roms =
+        domain.all("devices/interface/rom").into_iter().filter_map(|rom| rom.attribute("file"));
+    let files = domain.text_at("os/loader").into_iter().chain(template).chain(roms);
+    let missing = |file| {
+        Finding::blocker(
+            "firmware-missing",
+            format!("the destination lacks the firmware {file}"),
+            "install the same firmware package there",
+        )
     };
-    let document = xml::parse(&text)?;
-    let offered = document.root_element();
-    findings.extend(unsupported_devices(domain, offered));
-    findings.extend(missing_cpu(domain));
-    let backends = offered.all("devices/tpm/enum/value");
-    if domain.attribute_at("devices/tpm/backend", "type") == Some("emulator")
-        && offered.first("devices/tpm").is_some()
-        && backends.iter().all(|value| value.text() != Some("emulator"))
-    {
-        findings.push(Finding::blocker(
+    files.filter(|it| !Path::new(it).exists()).map(missing).collect()
+}
+
+fn missing_tpm<'a, 'o>(domain: Node<'a, 'a>, offered: Node<'o, 'o>) -> Option<Finding> {
+    let backends = offered.first("devices/tpm")?.all("enum/value");
+    let is_missing = domain.attribute_at("devices/tpm/backend", "type") == Some("emulator")
+        && backends.iter().all(|value| value.text() != Some("emulator"));
+    is_missing.then(|| {
+        Finding::blocker(
             "tpm-missing",
             "the destination cannot emulate a TPM",
             "install swtpm and swtpm-tools there",
-        ));
-    }
-    if let Some(cpu) = required_cpu(domain, manifest.host_cpu.as_deref(), has_memory)
-        && (manifest.host_cpu.is_none() || host_model(offered) != manifest.host_cpu)
-        && let Err(error) = raw::compare_cpu(connection, platform(domain), &cpu)
-    {
-        findings.push(Finding::blocker(
-            "cpu-incompatible",
-            format!("the destination's CPU cannot run it: {}", error.message()),
-            "give the VM a CPU model that both hosts support (virsh hypervisor-cpu-baseline) and restart it",
-        ));
-    }
-    Ok(findings)
+        )
+    })
 }
 
 /// The CPU that this host can give a domain of this kind, as a `<cpu>` element.
@@ -105,7 +175,10 @@ fn platform<'a>(domain: Node<'a, 'a>) -> [Option<&'a str>; 4] {
     [domain.text_at("devices/emulator"), os("arch"), os("machine"), domain.attribute("type")]
 }
 
-fn capabilities<'a>(connection: &Connect, domain: Node<'a, 'a>) -> Result<String, Error> {
+pub(crate) fn capabilities<'a>(
+    connection: &Connect,
+    domain: Node<'a, 'a>,
+) -> Result<String, Error> {
     let [emulator, architecture, machine, accelerator] = platform(domain);
     connection.domain_capabilities(emulator, architecture, machine, accelerator, 0)
 }
@@ -231,6 +304,26 @@ mod tests {
             Some("source")
         );
         assert_eq!(required_cpu(document.root_element(), Some("source"), false), None);
+    }
+
+    #[test]
+    fn without_a_comparison_a_model_must_exist_and_a_passed_through_processor_be_the_same() {
+        let offered = "<c><cpu><mode><model usable='unknown'>cortex-a57</model></mode></cpu></c>";
+        let offered = Document::parse(offered).unwrap();
+        let (same, other) = (Some(("N1", "N1")), Some(("N1", "V2")));
+        for (kind, cpu, processors, fits) in [
+            ("qemu", "mode='custom'><model>cortex-a57</model>", other, true),
+            ("qemu", "mode='custom'><model>cortex-a710</model>", same, false),
+            ("qemu", "mode='maximum'>", other, true),
+            ("kvm", "mode='host-passthrough'>", same, true),
+            ("kvm", "mode='host-passthrough'>", other, false),
+            ("kvm", "mode='host-passthrough'>", None, true),
+        ] {
+            let text = format!("<domain type='{kind}'><cpu {cpu}</cpu></domain>");
+            let domain = Document::parse(&text).unwrap();
+            let found = mismatch_by_name(domain.root_element(), offered.root_element(), processors);
+            assert_eq!(found.is_none(), fits, "{text}");
+        }
     }
 
     #[test]

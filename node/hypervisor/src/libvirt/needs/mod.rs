@@ -12,6 +12,7 @@ pub(super) mod machine;
 pub(super) mod manager;
 pub(super) mod networks;
 pub(super) mod placement;
+pub(super) mod platform;
 pub(super) mod policy;
 pub(super) mod pools;
 pub(super) mod references;
@@ -20,6 +21,7 @@ pub(super) mod resources;
 pub(super) mod rewrite;
 pub(super) mod survey;
 pub(super) mod ties;
+pub(super) mod variables;
 pub(super) mod volumes;
 pub(super) mod wiring;
 
@@ -77,6 +79,9 @@ pub(crate) struct Manifest {
     pub(crate) may_lose_snapshots: bool,
     /// The CPU that the source's hypervisor offers, as a `<cpu>` element.
     pub(crate) host_cpu: Option<String>,
+    /// The source's processor, if its hypervisor cannot describe the CPU that it offers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) processor: Option<String>,
     pub(crate) libvirt_version: u32,
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) mappings: BTreeMap<String, Mapping>,

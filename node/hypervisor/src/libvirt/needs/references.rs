@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use roxmltree::Node;
 
-use super::{Role, pools::Pool, survey, tpm_directory};
+use super::{Role, pools::Pool, survey, tpm_directory, variables};
 use crate::libvirt::api::xml::Query;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,6 +111,8 @@ pub(crate) fn of_domain<'a>(domain: Node<'a, 'a>, pools: &[Pool]) -> Vec<Referen
 
     let mut state: Vec<PathBuf> =
         texts(&["os/nvram", "devices/memory/source/path"]).into_iter().map(Into::into).collect();
+    state.extend(domain.attribute_at("os/varstore", "path").map(PathBuf::from));
+    state.extend(variables::unnamed(domain));
     for backend in domain.all("devices/tpm/backend") {
         if backend.attribute("type") == Some("emulator") {
             let version =

@@ -13,7 +13,7 @@ use roxmltree::Node;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Kind,
+    Kind, platform, variables,
     wiring::{self, Wirings},
 };
 use crate::{
@@ -40,6 +40,12 @@ pub(crate) struct Rewrite {
     /// The same: elements of the metadata to set or to remove, by namespace.
     #[serde(default)]
     pub(crate) metadata: BTreeMap<String, Option<String>>,
+    /// The VM's machine type, and the one with which it boots at the destination.
+    #[serde(default)]
+    pub(crate) machine: Option<(String, String)>,
+    /// Whether it has UEFI variables in a file that its definition does not name.
+    #[serde(default)]
+    pub(crate) names_variables: bool,
 }
 
 impl Rewrite {
@@ -104,8 +110,22 @@ impl Rewrite {
         busy.into_iter().map(describe).collect()
     }
 
+    /// Rewrites a definition from which the VM boots.
+    pub(crate) fn apply_for_boot(&self, text: &str) -> Result<String, Failure> {
+        self.change_machine(&self.apply(text)?)
+    }
+
+    /// The part of that which a source of release 0.3.0 leaves out. Can be repeated.
+    pub(crate) fn change_machine(&self, text: &str) -> Result<String, Failure> {
+        match &self.machine {
+            Some((from, to)) => platform::change_machine(text, from, to),
+            None => Ok(text.into()),
+        }
+    }
+
     /// Rewrites the XML of a domain or snapshot.
     pub(crate) fn apply(&self, text: &str) -> Result<String, Failure> {
+        let text = &if self.names_variables { variables::name(text)? } else { text.into() };
         let document = xml::parse(text)?;
         let mut edits = Vec::new();
         for node in document.root_element().elements() {
@@ -148,7 +168,8 @@ impl Rewrite {
             ("source" | "listen", "network") => self.mapping.networks.get(value).cloned(),
             ("source", "file" | "dev" | "dir" | "path")
             | ("log" | "memory" | "rom" | "entry", "file")
-            | ("nvram", "template") => self.path(value),
+            | ("nvram", "template")
+            | ("varstore", "template" | "path") => self.path(value),
             _ => None,
         }
     }
@@ -345,8 +366,10 @@ pub(crate) fn with_identity(text: &str, id: VmId, nvram: Option<&Path>) -> Resul
             .filter(|it| it.attribute("type") == Some("emulator"))
             .filter_map(|it| Some((it.first("source")?.range(), String::new()))),
     );
-    if let Some((file, node)) = nvram.zip(domain.first("os/nvram")) {
+    if let Some((file, node)) = nvram.zip(domain.first("os/nvram").or(domain.first("os/varstore")))
+    {
         let in_source = node.first("source").and_then(|it| it.attribute_node("file"));
+        let in_source = in_source.or(node.attribute_node("path"));
         let range = in_source.map(|it| it.range_value()).or(content(node));
         edits.extend(range.map(|range| (range, escape(file.to_string_lossy()).into_owned())));
     }

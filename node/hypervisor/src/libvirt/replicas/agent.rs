@@ -33,7 +33,7 @@ pub(super) fn freeze(host: &Host, domain: &Domain, vm: VmId) -> Result<bool, Fai
     let Err(error) = bounded(host, domain, jobs::freeze) else { return Ok(true) };
     tracing::info!(%vm, reason = error.message(), "the guest was not quiesced");
     // Another tool's freeze is not ours to end.
-    if error.message().contains("unable to execute") {
+    if calls::is_declined(&error) {
         host.records.protections.change(vm, |record| record.frozen = false)?;
     }
     Ok(false)

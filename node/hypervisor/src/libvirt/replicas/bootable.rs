@@ -1,14 +1,24 @@
 //! Keeps a recovery point bootable when this host would refuse the VM's latest definition.
 
-use super::{evidence, update::Update};
+use std::time::Duration;
+
+use super::{
+    evidence,
+    trial::{self, Review},
+    update::Update,
+};
 use crate::{
     libvirt::{
         admission::boot::{self, Circumstances},
+        host::trials::Patience,
         needs::{Manifest, placement::Action},
         records::replica::{Point, can_boot},
     },
     preflight::Finding,
 };
+
+/// How long a round waits for the trial of a new definition.
+const TRIED_WITHIN: Duration = Duration::from_secs(20);
 
 /// Takes what this host has refused out of a new point's description.
 pub(super) fn keep(update: &Update<'_>, point: &mut Point) {
@@ -24,10 +34,21 @@ pub(super) fn keep(update: &Update<'_>, point: &mut Point) {
         .manifest
         .retain_items(|it| !(unneeded.contains(&it.name) && is_left_out(&it.name)));
     let was_accepted = |it: &&Point| can_boot(it) || it.described.is_outdated;
-    if let Some(earlier) = earlier.filter(was_accepted).filter(|_| !can_boot(point)) {
+    let accepted = earlier.filter(|it| {
+        was_accepted(it) && trial::of_replica(update.host, update.manifest.vm).is_none()
+    });
+    let is_new = earlier.is_none_or(|it| it.described.text() != point.described.text());
+    let review = (is_new && can_boot(point)).then(|| try_boot(update, point)).flatten();
+    let refusal = review.as_ref().and_then(|it| it.refusal.clone());
+    if let Some(earlier) = accepted.filter(|_| !can_boot(point) || refusal.is_some()) {
         point.described.fall_back_on(&earlier.described);
     }
+    // A refusal that blocks is not stored, since an upgrade of this host may end it.
+    if let Some(review) = review.filter(|_| !point.described.is_outdated) {
+        review.adopt(update.host);
+    }
     if point.described.is_outdated {
+        point.unbootable.extend(refusal.map(|it| Finding { blocks: false, ..it }));
         point.unbootable.extend(refusals(update, &point.described.manifest));
     }
     for finding in &point.unbootable {
@@ -35,6 +56,15 @@ pub(super) fn keep(update: &Update<'_>, point: &mut Point) {
             tracing::warn!("the disks of {} are replicated, but {finding}", update.manifest.name);
         }
     }
+}
+
+/// A migration does not wait for it.
+fn try_boot(update: &Update<'_>, point: &Point) -> Option<Review> {
+    let Update { host, connection, manifest, .. } = update;
+    manifest
+        .is_round()
+        .then(|| Review::of(host, connection, point, Patience::For(TRIED_WITHIN)))?
+        .ok()
 }
 
 /// Why this host no longer accepts an earlier definition.

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     hash::{BuildHasher, RandomState},
-    io::{self, Read},
+    io,
     path::PathBuf,
     sync::Arc,
     time::Instant,
@@ -17,14 +17,17 @@ use super::{
     pause, tracking,
 };
 use crate::{
-    files::{access, at, signs, status::stamp_at},
+    files::{
+        signs,
+        status::{Filesystem, stamp_at},
+    },
     libvirt::{
         activity::interrupt::Interrupt,
-        api::{domain, failure::Failure, jobs::Checkpoint, raw},
+        api::{calls, domain, failure::Failure, jobs::Checkpoint, raw, xml},
         disks::{bitmaps, memory_bitmaps::Nodes, overlay},
         hold,
-        host::Host,
-        needs::{Item, Manifest, policy, ties::Ties},
+        host::{Host, state_digests::State},
+        needs::{Item, Manifest, policy, ties::Ties, variables},
         records::protection::{self, Baseline, Changes, Mark},
     },
     points::Barrier,
@@ -51,7 +54,8 @@ pub(super) struct Subject<'a> {
     pub(super) manifest: &'a Manifest,
     /// Each with the earlier capture whose changes will be asked for.
     pub(super) disks: Vec<(&'a Item, Option<u64>)>,
-    pub(super) state: Vec<&'a Item>,
+    /// Each with the checksum of what the replica has.
+    pub(super) state: Vec<(&'a Item, Option<&'a str>)>,
     /// The earlier captures whose changes must still be tracked.
     pub(super) needed: Vec<u64>,
     /// Whether the guest's file systems may be frozen.
@@ -68,8 +72,8 @@ pub(super) struct Capture<'a> {
     pub(super) changes: Vec<Changes>,
     /// The same for the changes after this capture.
     pub(super) tracking: Vec<Changes>,
-    /// The contents of the subject's device state.
-    pub(super) state: Vec<Vec<u8>>,
+    /// One for each item of the subject's device state.
+    pub(super) state: Vec<State>,
     pub(super) backup: Option<Backup>,
     /// Only if some disk has a bitmap in memory.
     pub(super) nodes: Option<Nodes>,
@@ -132,7 +136,7 @@ impl<'a> Capture<'a> {
                     stored.for_each(|it| *it = Changes::Unknown);
                 }
                 // The image may be of a version without bitmaps.
-                Err(Failure::Libvirt(error)) if tracks && error.message().contains("bitmap") => {
+                Err(Failure::Libvirt(error)) if tracks && calls::is_declined(&error) => {
                     tracks = false
                 }
                 Err(failure) => return Err(failure),
@@ -246,7 +250,7 @@ impl<'a> Capture<'a> {
         checkpoint: Option<String>,
     ) -> Result<bool, Failure> {
         let domain = self.subject.domain;
-        self.state = self.read_state()?;
+        self.state = self.read_state(&[])?;
         self.at = Instant::now();
         match hold {
             _ if live.is_empty() => {}
@@ -264,7 +268,7 @@ impl<'a> Capture<'a> {
                 overlay::create(domain, &disks)?;
             }
         }
-        Ok(self.read_state()? == self.state)
+        Ok(self.read_state(&self.state)?.iter().zip(&self.state).all(|(a, b)| a.digest == b.digest))
     }
 
     /// The disks that the guest writes to, each with the lineage whose bitmap tells its changes.
@@ -289,13 +293,19 @@ impl<'a> Capture<'a> {
         self.subject.disks.iter().zip(&self.tracking).filter_map(mark).collect()
     }
 
-    fn read_state(&self) -> io::Result<Vec<Vec<u8>>> {
-        let read = |item: &&Item| {
-            let mut bytes = Vec::new();
-            let read = access::open(item.path()).and_then(|mut file| file.read_to_end(&mut bytes));
-            read.map(|_| bytes).map_err(at(item.path()))
+    /// Leaves out the contents of a file that is known to be as at the replica, or as `before`.
+    fn read_state(&self, before: &[State]) -> Result<Vec<State>, Failure> {
+        let Subject { host, manifest, state, .. } = self.subject;
+        let nvram = manifest.definitions().next().map(xml::parse).transpose()?;
+        let nvram = nvram.and_then(|it| variables::file(it.root_element()));
+        let read = |(index, (item, offered)): (usize, &(&Item, Option<&str>))| {
+            // Other state may be written through a memory map, and a network file system may show a write late.
+            let shows_writes = nvram.as_deref() == Some(item.path())
+                && Filesystem::of(item.path()).is_ok_and(|it| !it.networked);
+            let known = before.get(index).map(|it| &*it.digest).or(*offered);
+            host.state_digests.read(item.path(), |digest| shows_writes && known == Some(digest))
         };
-        self.subject.state.iter().map(read).collect()
+        Ok(state.iter().enumerate().map(read).collect::<io::Result<_>>()?)
     }
 
     /// Fails if a disk that was read as a file has changed since it was examined.

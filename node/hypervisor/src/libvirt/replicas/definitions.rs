@@ -16,7 +16,7 @@ use crate::{
         activity::phase::{Phase, Work},
         api::{
             calls,
-            domain::{definition_of, refuse_if_it_hangs},
+            domain::{migratable_definition, refuse_if_it_hangs},
             domain_xml,
             failure::Failure,
             xml,
@@ -41,7 +41,8 @@ pub(super) fn describe(
     domain: &Domain,
     manifest: Manifest,
 ) -> Result<Described, Failure> {
-    let text = manifest.on_files(&overlaid::as_merged(&manifest, definition_of(domain)?)?)?;
+    let text =
+        manifest.on_files(&overlaid::as_merged(&manifest, migratable_definition(domain)?)?)?;
     let text = if domain.autostart()? { autostart::marked(&text) } else { text };
     let is_networked = |item: &&Item| {
         item.local().is_some_and(|it| Filesystem::of(&it.resolved).is_ok_and(|it| it.networked))

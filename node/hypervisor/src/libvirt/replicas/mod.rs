@@ -45,6 +45,7 @@ pub(super) mod start;
 pub(super) mod storage;
 mod target;
 pub(super) mod tracking;
+mod trial;
 pub(super) mod unmerged;
 pub(super) mod update;
 pub(super) mod upkeep;

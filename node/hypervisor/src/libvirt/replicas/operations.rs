@@ -11,7 +11,7 @@ use virt::connect::Connect;
 
 use super::{
     Replication, definitions, device_state, idle, local_disks, media, merge, promotion, recovery,
-    retirement, round, seal, start, storage, tracking, update, upkeep,
+    retirement, round, seal, start, storage, tracking, trial, update, upkeep,
 };
 use crate::{
     HypervisorError, RunState, VmId,
@@ -27,7 +27,8 @@ use crate::{
         },
         disks::overlay,
         drill,
-        host::{Host, describe, started},
+        host::{Host, describe, programs, started},
+        needs::platform::Part,
         records::{protection, replica},
         support::lock,
     },
@@ -152,6 +153,8 @@ impl Replication {
             let mut all = manifest.findings.clone();
             all.retain(|it| !it.blocks && !it.code.ends_with("-lost"));
             all.extend(tracking::warning(host, &manifest));
+            let emulator = manifest.definitions().next().and_then(|it| Part::Emulator.in_text(it));
+            all.extend(programs::lacking_backups(connection, emulator.as_deref()));
             all.extend(merge::obstacle(&domain)?);
             Ok(all)
         };
@@ -180,7 +183,8 @@ impl Replication {
                 |replication: &Arc<Replication>, connection: &Connect, _: &Arc<Interrupt>| {
                     promotion::maintain(&replication.host, connection);
                     upkeep::run(replication, connection);
-                    maintain_points(&replication.host, connection)
+                    let tried = trial::maintain(&replication.host, connection);
+                    maintain_points(&replication.host, connection).and(tried)
                 };
             if let Err(error) = on_thread(self, "look at protected VMs", work).await {
                 crate::retries::failed("maintain the replicas and recovery points", error);
@@ -277,7 +281,8 @@ impl Replication {
             });
             let report = |vm| match replicas.check(vm) {
                 Ok(()) => {
-                    let stored = replica::report(vm, &replicas.get(vm)?);
+                    let mut stored = replica::report(vm, &replicas.get(vm)?);
+                    stored.findings.extend(trial::of_replica(&replication.host, vm));
                     let interim = replication.host.activity.incoming.interim_age_ms(vm);
                     Some(Replica { age_ms: interim.or(stored.age_ms), ..stored })
                 }

@@ -37,7 +37,7 @@ use crate::{
             staging::{self, Staged},
         },
         host::volumes,
-        needs::{self, Purpose, placement::Action},
+        needs::{self, Item, Purpose, placement::Action},
         records::replica::{Commit, Held, Point},
         support::now_ms,
     },
@@ -72,7 +72,10 @@ impl Update<'_> {
 
     fn exchange(&self, reception: &mut Reception) -> Result<Option<u64>, Failure> {
         let (vm, target) = (self.manifest.vm, self.target());
-        self.channel.send(&self.reporting(|| Ok(reception.examine(target, self)?))?)?;
+        let mut holding = self.reporting(|| Ok(reception.examine(target, self)?))?;
+        let mut unchanged = if holding.is_damaged { BTreeMap::new() } else { self.held_state() };
+        holding.state = unchanged.iter().map(|(index, it)| (*index, it.1.clone())).collect();
+        self.channel.send(&holding)?;
         let (mut state, state_key) = (Vec::new(), RandomState::new().hash_one(vm));
         let commit = loop {
             match self.channel.receive()? {
@@ -84,6 +87,8 @@ impl Update<'_> {
                     self.host.records.replicas.put(vm, &replica)?;
                     state.push(self.receive_state(index, length, file)?);
                 }
+                Part::SameState(index) => state
+                    .push(unchanged.remove(&index).ok_or_else(|| out_of_turn("device state"))?.0),
                 Part::Verified(index) => {
                     let disk =
                         self.disks.get(&index).ok_or_else(|| out_of_turn("a verification"))?;
@@ -142,6 +147,22 @@ impl Update<'_> {
             blocks::receive(self.channel, &mut disk, &mut ledger)
         };
         receive().map_err(at(&to.path))
+    }
+
+    /// The device state of the present point that the next one could have too, with its checksums, by index.
+    fn held_state(&self) -> BTreeMap<usize, (Held, String)> {
+        let all = self.target().replica().point.map(|it| it.state).unwrap_or_default();
+        let find = |(index, (item, action)): (usize, (&Item, &Action))| {
+            let held =
+                all.iter().find(|it| it.name == item.name && Some(&*it.path) == action.path())?;
+            let read = self.host.state_digests.read(&held.file, |_| true).ok()?;
+            Some((index, (held.clone(), read.digest)))
+        };
+        self.decided()
+            .enumerate()
+            .filter(|(_, it)| needs::is_state(it.0))
+            .filter_map(find)
+            .collect()
     }
 
     fn receive_state(&self, index: usize, length: u64, file: PathBuf) -> io::Result<Held> {

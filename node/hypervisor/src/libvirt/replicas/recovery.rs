@@ -12,7 +12,8 @@ use super::{
     at_home, definitions,
     device_state::Offered,
     evidence::{self, CODE, Files, STATE_LOST},
-    layered, media, promotion, readable, reading, replacement, seal, storage, unmerged, update,
+    layered, media, promotion, readable, reading, replacement, seal, storage, trial, unmerged,
+    update,
 };
 use crate::{
     Copy, VmId,
@@ -76,7 +77,7 @@ impl Basis {
 }
 
 pub(super) fn check(
-    host: &Host,
+    host: &Arc<Host>,
     connection: &Connect,
     vm: VmId,
     kept: Option<Definition>,
@@ -99,7 +100,7 @@ pub(super) fn check(
 
 /// The same for a chosen recovery point.
 pub(crate) fn check_at(
-    host: &Host,
+    host: &Arc<Host>,
     connection: &Connect,
     vm: VmId,
     kept: Option<Definition>,
@@ -174,7 +175,7 @@ pub(super) fn shares_storage(
 }
 
 fn plan(
-    host: &Host,
+    host: &Arc<Host>,
     connection: &Connect,
     vm: VmId,
     kept: Option<Definition>,
@@ -271,6 +272,8 @@ fn plan(
     }
     if findings.iter().all(|it| !it.blocks || locks.contains(it)) {
         findings.extend(readable::check(host, connection, &described.manifest, &definition)?);
+        let state = point.map_or(&[][..], |it| &it.state);
+        findings.extend(trial::check(host, connection, (&described.manifest, state), &machine));
     }
     evidence::check_volumes(&described.manifest, &host.settings().site, &mut findings);
     findings.extend(at_home::check(host, connection, vm, &decision.volumes, point));
@@ -382,7 +385,7 @@ fn random_key(vm: VmId) -> u64 {
 
 /// The promotion must be settled afterwards.
 fn define_layered(
-    host: &Host,
+    host: &Arc<Host>,
     connection: &Connect,
     vm: VmId,
     kept: Option<Definition>,

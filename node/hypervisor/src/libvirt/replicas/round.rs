@@ -6,6 +6,7 @@
 //!   captures the VM
 //!   Disk, and its blocks     ->       writes them to a delta on top of the replica
 //!   State, and its bytes     ->
+//!   or SameState             ->       keeps the file that it has
 //!   Commit                   ->       records the new point, merges the deltas
 //!   or Pause                 ->       stores its positions
 //!                            <-       ()
@@ -56,6 +57,8 @@ pub(super) enum Part {
     Pause,
     /// A verification has got through this disk. Only for a host that has offered positions.
     Verified(usize),
+    /// This device state has the checksum that the replica's host has offered.
+    SameState(usize),
 }
 
 /// A round of its own, outside a migration.

@@ -73,12 +73,13 @@ impl Sender<'_> {
             .unzip();
         let starts = Vec::from_iter(indices.iter().map(|it| self.start(&record, &holding, *it)));
         let positions = holding.positions.iter().flatten();
+        let offered = |index: &usize| holding.state.get(index).map(String::as_str);
         let subject = Subject {
             host,
             domain,
             manifest,
             disks: disks.iter().copied().zip(starts.iter().map(Start::since)).collect(),
-            state,
+            state: state.into_iter().zip(state_indices.iter().map(offered)).collect(),
             needed: positions.flat_map(|(_, it)| it.lineages()).chain(holding.lineage).collect(),
             may_freeze: !task.skips_freeze && !starts.iter().any(Start::is_resumed),
         };
@@ -94,9 +95,14 @@ impl Sender<'_> {
             if !outcome.is_point {
                 return Ok(channel.send(&Part::Pause).map(|()| (outcome, None))?);
             }
-            for (index, bytes) in state_indices.into_iter().zip(&capture.state) {
-                channel.send(&Part::State { index, length: bytes.len() as u64 })?;
-                channel.send_bytes(bytes)?;
+            for (&index, state) in state_indices.iter().zip(&capture.state) {
+                match state.contents.as_ref().filter(|_| offered(&index) != Some(&state.digest)) {
+                    Some(bytes) => {
+                        channel.send(&Part::State { index, length: bytes.len() as u64 })?;
+                        channel.send_bytes(bytes)?;
+                    }
+                    None => channel.send(&Part::SameState(index))?,
+                }
             }
             let commit = self.commit(&capture, described, last.unwrap_or(0).saturating_add(1));
             let captured_at_ms = now_ms().saturating_sub(commit.age_ms);

@@ -395,6 +395,7 @@ impl Facts<'_> {
         let time_to_service_ms = time_to_service_ms.filter(|_| copied.is_none());
         let is_loss = |it: &&Problem| it.code_name().is_some_and(|code| LOSSES.contains(&code));
         let is_unwritable = |it: &&Problem| it.code == Code::StorageUnwritable;
+        let untried = plan.warnings.iter().find(|it| it.code_name() == Some("boot-untried"));
         let is_orphan =
             data_loss_s.is_some() && replica.is_none_or(|it| it.state == ReplicaState::Detached);
         let orphan = is_orphan.then(|| {
@@ -421,7 +422,7 @@ impl Facts<'_> {
         .with(Level::Warning, copied)
         .with(Level::Warning, plan.warnings.iter().find(is_loss).cloned())
         .with(test_level.unwrap_or(Level::Good), test)
-        .with(Level::Unknown, self.at_risk().or(unchecked))
+        .with(Level::Unknown, self.at_risk().or(unchecked).or(untried.cloned()))
     }
 
     /// Only a VM that would boot from a replica can be tested.
