@@ -14,7 +14,15 @@ machine=$(common_machine q35)
 for vm in db web odd; do local_vm a1 $vm --machine "$machine"; done
 local_vm a1 loud --machine "$machine" --sound ich9
 own_watchdog odd
-start_lifeboat
+local_vm a1 rich --machine "$machine" --memory 256,hotplugmemorymax=1024,hotplugmemoryslots=2 --iothreads 2 --vcpus 2,vcpus=2 \
+    --cpu qemu64,numa.cell0.cpus=0,numa.cell0.memory=131072,numa.cell1.cpus=1,numa.cell1.memory=131072 \
+    --memdev dimm,target.size=128,target.node=0 --cputune vcpupin0.vcpu=0,vcpupin0.cpuset=0 --metadata genid_enable=yes \
+    --controller scsi,model=virtio-scsi,driver.iothread=1 --disk size=0.01,bus=scsi --disk size=0.01,bus=sata \
+    --disk size=0.01,bus=usb,removable=on --disk device=cdrom,bus=sata --graphics vnc --video virtio --input tablet \
+    --channel unix,target.type=virtio,target.name=org.example.0 --console pty,target.type=virtio --rng /dev/urandom \
+    --panic isa --iommu intel --sysinfo system.serial=7 --boot menu=on,useserial=on --network user,model=e1000e \
+    --tpm emulator,model=tpm-crb,version=2.0
+ALLOW='features = ["interface:user"]' start_lifeboat
 
 echo "== VMs with the same hardware share a trial, which leaves nothing"
 protect_once a1 B db web
@@ -23,10 +31,10 @@ expect_nothing vms_at b1
 expect_nothing on b1 find /var/lib/libvirt -name 'lifeboat-trial*'
 
 echo "== a definition that libvirt refuses is reported before it is needed"
-protect_once a1 B loud
+protect_once a1 B loud rich
 expect_refusal itco protect_once a1 B odd
 untested='warning recovers test-overdue'
-eventually expect_fates a1 "db $untested" "loud $untested" "odd bad lost boot-failed" "web $untested"
+eventually expect_fates a1 "db $untested" "loud $untested" "odd bad lost boot-failed" "rich $untested" "web $untested"
 expect_refusal itco lifeboat_at b1 recover --from A odd --dry-run
 
 echo "== after such a change, the earlier definition stays"

@@ -115,8 +115,10 @@ impl Blueprint {
             "graphics" if ["vnc", "spice"].contains(&kind) => {
                 format!("<graphics type='{kind}'><listen type='none'/></graphics>")
             }
+            // Its other attributes may need the host's graphics card, or shared memory.
             "video" => {
-                refilled(node, &(refilled(node.first("model")?, "") + &parts(node, "address")))
+                let model = attributes(node.first("model")?, &["type", "heads", "primary"]);
+                format!("<video><model{model}/>{}</video>", parts(node, "address"))
             }
             "rng" => {
                 refilled(node, &format!("<backend model='builtin'/>{}", parts(node, "address")))
@@ -144,10 +146,9 @@ impl Blueprint {
             "cdrom" | "floppy" => String::new(),
             _ => return None,
         };
-        let model = node.attribute("model").map(|it| format!(" model='{}'", escape(it)));
         Some(format!(
             "<disk type='file' device='{device}'{}><driver type='raw'/>{source}{}</disk>",
-            model.unwrap_or_default(),
+            attributes(node, &["model"]),
             parts(node, "target boot readonly blockio address")
         ))
     }
@@ -158,13 +159,15 @@ fn wrap<'a>(domain: Node<'a, 'a>, content: &str) -> String {
     format!("<domain type='{kind}'><name>{NAME}</name><uuid>{UUID}</uuid>{content}</domain>")
 }
 
+/// Those with these names, each after a space.
+fn attributes(node: Node<'_, '_>, names: &[&str]) -> String {
+    let write = |name: &&str| Some(format!(" {name}='{}'", escape(node.attribute(*name)?)));
+    names.iter().filter_map(write).collect()
+}
+
 fn cpu<'a>(node: Node<'a, 'a>) -> String {
-    let cell = |it: Node<'a, 'a>| {
-        let kept =
-            ["id", "cpus"].map(|key| Some(format!(" {key}='{}'", escape(it.attribute(key)?))));
-        let kept = String::from_iter(kept.into_iter().flatten());
-        format!("<cell{kept} memory='{MEMORY_MIB}' unit='MiB'/>")
-    };
+    let cell =
+        |it| format!("<cell{} memory='{MEMORY_MIB}' unit='MiB'/>", attributes(it, &["id", "cpus"]));
     let cells = String::from_iter(node.all("numa/cell").into_iter().map(cell));
     let numa = if cells.is_empty() { cells } else { format!("<numa>{cells}</numa>") };
     refilled(node, &(parts(node, "model vendor topology cache maxphysaddr feature") + &numa))
