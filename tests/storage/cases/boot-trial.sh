@@ -20,7 +20,7 @@ local_vm a1 rich --machine "$machine" --memory 256,hotplugmemorymax=1024,hotplug
     --controller scsi,model=virtio-scsi,driver.iothread=1 --disk size=0.01,bus=scsi --disk size=0.01,bus=sata \
     --disk size=0.01,bus=usb,removable=on --disk device=cdrom,bus=sata --graphics vnc --video virtio --input tablet \
     --channel unix,target.type=virtio,target.name=org.example.0 --console pty,target.type=virtio --rng /dev/urandom \
-    --panic isa --iommu intel --sysinfo system.serial=7 --boot menu=on,useserial=on --network user,model=e1000e \
+    --serial pty --panic isa --iommu intel --sysinfo system.serial=7 --boot menu=on,useserial=on --network user,model=e1000e \
     --tpm emulator,model=tpm-crb,version=2.0
 ALLOW='features = ["interface:user"]' start_lifeboat
 
@@ -42,6 +42,17 @@ own_watchdog web
 write_live a1 web 7
 protect web
 replica_says web '.[0] | .problem == null and (.warnings | tostring | test("itco") and test("definition-outdated"))'
+eventually expect_output 'cannot start it' lifeboat plan --from A --to B --vm web
+
+echo "== a migration that fails for that change leaves it too"
+virsh_at a1 destroy web
+eventually is_current a1
+lifeboat evacuate --from A --to B --vm web --yes --detach
+eventually expect_output itco lifeboat events
+lifeboat cancel --abort
+eventually virsh_at a1 start web
+eventually protect web
+replica_says web '.[0] | .problem == null and (.warnings | tostring | test("definition-outdated"))'
 
 echo "== a change of QEMU is noticed without a round or a check, and leaves the replica alone"
 before=$(on b1 stat -c '%z %U' "$(replica_file b1 loud.qcow2)")

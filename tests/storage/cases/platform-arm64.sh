@@ -5,7 +5,9 @@
 VERSIONS='a1=trixie b1=bookworm' lab_up A=a1 B=b1
 load_hooks
 # All that a daemon has read or written itself.
-io_mib() { on "$1" awk -v key="$2:" '$1 == key { print int($2 / 1048576) }' "/proc/$(<"$(host_path "$1" /spawn/lifeboat.pid)")/io"; }
+io_mib() { # HOST COUNTER
+    on "$1" cat "/proc/$(<"$(host_path "$1" /spawn/lifeboat.pid)")/io" | awk -v key="$2:" '$1 == key { print int($2 / 1048576) }'
+}
 state_file() { on b1 sh -c 'stat -c "%i %y" /var/lib/lifeboat/replicas/*.*.*'; }
 for vm in db newer; do known_disk a1 $vm qcow2; done
 uefi_vm a1 db --arch aarch64 --machine virt-7.2 --cpu cortex-a57 \

@@ -71,6 +71,8 @@ await_replica a1 db
 
 echo '== the site is lost on the way, and the replica has a point from during the migration'
 lab wan set --rate 8mbit
+# The migration must not end before the site does.
+hold a1 last-batch
 lifeboat evacuate --from a1 --to B --yes --detach
 eventually virsh_at b1 domstate db
 write a1 4

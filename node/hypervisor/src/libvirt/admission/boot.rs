@@ -10,9 +10,10 @@ use virt::connect::Connect;
 
 use super::{Decision, Proof, decide_with};
 use crate::{
+    VmId,
     libvirt::{
         api::{calls, failure::Failure, xml},
-        host::Host,
+        host::{Host, trials},
         needs::{
             Manifest, machine, references, resources, rewrite,
             ties::{Mark, Ties},
@@ -57,6 +58,15 @@ pub(crate) fn deleted_files(manifest: &Manifest) -> Result<Vec<Finding>, Failure
         )
     });
     Ok(findings.collect())
+}
+
+/// The starts of a VM that have failed here: a restart, or the trial of its latest replicated definition.
+pub(super) fn known_failures(host: &Host, vm: VmId) -> Vec<Finding> {
+    let point = host.records.replicas.get(vm).and_then(|it| it.point);
+    let replaced =
+        point.into_iter().flat_map(|it| it.unbootable).find(|it| it.code == trials::CODE);
+    let tried = host.trials.of_replica(vm).and_then(|it| it.refusal(&host.settings().host));
+    tried.or(replaced).or_else(|| host.failed_boots.of(vm)).into_iter().collect()
 }
 
 /// Rules out a restart for these reasons, and warns of them. They do not block a migration that needs no boot.

@@ -84,7 +84,9 @@ pub(super) fn decide(
     connection: &Connect,
     manifest: &Manifest,
 ) -> Result<Decision, Failure> {
-    decide_with(host, connection, manifest, Proof::of(manifest))
+    let decision = decide_with(host, connection, manifest, Proof::of(manifest))?;
+    host.assessed.note(manifest, &decision.assessment);
+    Ok(decision)
 }
 
 /// What shows that this host can provide a VM's virtual hardware.
@@ -115,7 +117,6 @@ fn decide_with(
         decision.assessment.allows_restart |=
             boot_only::allows_restart(host, connection, manifest)?;
     }
-    host.assessed.note(manifest, &decision.assessment);
     Ok(decision)
 }
 
@@ -319,7 +320,9 @@ fn examine(
     assessment.unconfined = distinct(refusals).into_iter().map(as_warning).collect();
     assessment.findings = distinct(findings);
     boot::rule_out_restart(&mut assessment, &boot);
-    boot::rule_out_restart(&mut assessment, host.failed_boots.of(manifest.vm).as_slice());
+    if proof == Proof::Capabilities {
+        boot::rule_out_restart(&mut assessment, &boot::known_failures(host, manifest.vm));
+    }
     Ok(Decision {
         assessment,
         actions,

@@ -87,7 +87,7 @@ pub(super) fn adapt(
         findings.changes.push(Finding::warning(
             "platform-changed",
             format!("it boots there with the {what} {used} in place of {own}"),
-            "it gets its own back on a host that has that",
+            "nothing needs to be done; it gets its own back when it returns",
         ));
         let live = manifest.live_xml.as_deref().and_then(|it| part.in_text(it));
         let is_replaced = |it: &String| Some(&**it) == part.of(domain) && it != used;
@@ -95,7 +95,7 @@ pub(super) fn adapt(
             Finding::blocker(
                 code,
                 format!("the destination lacks the {what} {it}, with which the guest runs"),
-                "install it there, map it to an equal one with [[mapping]], or have the VM restarted (see restart.md)",
+                "install it there, map it to an equal one with [[mapping]], or restart the VM there with `lifeboat evacuate --restart always`",
             )
         }));
     }

@@ -12,8 +12,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{VmId, libvirt::support::lock};
+use crate::{VmId, libvirt::support::lock, preflight::Finding};
 
+/// That of a refusal.
+pub(crate) const CODE: &str = "boot-failed";
 const BURST: Duration = Duration::from_secs(4);
 /// A series ends after so long without a trial.
 const SERIES_ENDS_AFTER: Duration = Duration::from_secs(10);
@@ -34,6 +36,17 @@ pub(crate) enum Outcome {
     Refused(String),
     /// The trial has failed for a reason that does not concern the VM.
     Inconclusive(String),
+}
+
+impl Outcome {
+    pub(crate) fn refusal(self, host: &str) -> Option<Finding> {
+        let Self::Refused(why) = self else { return None };
+        Some(Finding::blocker(
+            CODE,
+            format!("libvirt on {host} cannot start it: {why}"),
+            "install what that host lacks, or change the VM's definition",
+        ))
+    }
 }
 
 pub(crate) type Work = Box<dyn FnOnce() -> Outcome + Send>;

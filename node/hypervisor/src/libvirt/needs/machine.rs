@@ -80,7 +80,9 @@ impl<'a> Destination<'a> {
                 ", or let VMs boot there with another machine type: `lifeboat config set mapping.{}.machine=nearest`",
                 self.site
             ),
-            (true, true) => ", or have the VM restarted (see restart.md)".into(),
+            (true, true) => {
+                ", or restart the VM there with `lifeboat evacuate --restart always`".into()
+            }
             (true, false) => String::new(),
         };
         Finding::blocker(
@@ -227,7 +229,7 @@ fn unsupported_devices<'a>(domain: Node<'a, 'a>, offered: Node<'a, 'a>) -> Vec<F
                 findings.push(Finding::blocker(
                     "machine-unsupported",
                     problem,
-                    "install the same QEMU modules there",
+                    "install the same QEMU modules there, or give the VM another device, such as VNC for SPICE",
                 ));
             }
         }

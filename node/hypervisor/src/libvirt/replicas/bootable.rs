@@ -58,13 +58,10 @@ pub(super) fn keep(update: &Update<'_>, point: &mut Point) {
     }
 }
 
-/// A migration does not wait for it.
 fn try_boot(update: &Update<'_>, point: &Point) -> Option<Review> {
     let Update { host, connection, manifest, .. } = update;
-    manifest
-        .is_round()
-        .then(|| Review::of(host, connection, point, Patience::For(TRIED_WITHIN)))?
-        .ok()
+    let patience = if manifest.is_round() { Patience::For(TRIED_WITHIN) } else { Patience::Brief };
+    Review::of(host, connection, point, patience).ok()
 }
 
 /// Why this host no longer accepts an earlier definition.

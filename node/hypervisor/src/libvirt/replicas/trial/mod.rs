@@ -130,12 +130,7 @@ pub(super) fn maintain(host: &Arc<Host>, connection: &Connect) -> Result<(), Fai
 }
 
 fn refusal(host: &Host, outcome: Outcome) -> Option<Finding> {
-    let Outcome::Refused(why) = outcome else { return None };
-    Some(Finding::blocker(
-        "boot-failed",
-        format!("libvirt on {} cannot start it: {why}", host.settings().host),
-        "install what that host lacks, or change the VM's definition",
-    ))
+    outcome.refusal(&host.settings().host)
 }
 
 /// Changes with this host's libvirt, QEMU and settings.
