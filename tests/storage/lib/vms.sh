@@ -62,7 +62,7 @@ randomise_memory() { # HOST VM MIB
 define_guest() { # HOST NAME DISKS [options of virt-install]
     local knobs="${KNOBS:+$KNOBS }lifeboat.fill_kib=1024 lifeboat.beat_ms=200 lifeboat.pass_ms=1000 lifeboat.disks=$3"
     define "$1" "$2" --memory "${MEMORY:-96}" --controller usb,model=none \
-        --boot "kernel=$GUEST/vmlinuz,initrd=$GUEST/initrd,kernel_args=console=ttyS0 quiet cryptomgr.notests $knobs" \
+        --boot "kernel=$GUEST/vmlinuz,initrd=$GUEST/initrd,kernel_args=console=ttyS0 quiet no_timer_check cryptomgr.notests $knobs" \
         --serial "file,path=/var/log/libvirt/console/$2.log" --xml ./devices/serial/source/@append=on "${@:4}"
 }
 
