@@ -538,7 +538,7 @@ mod tests {
     #[test]
     fn each_defect_has_its_level_and_its_code() {
         type Defect = fn(&mut Site);
-        let defects: [(Defect, &str); 24] = [
+        let defects: [(Defect, &str); 25] = [
             (|_| {}, "good -, good -"),
             (|it| it.replica().last_test = None, "good -, warning test-overdue"),
             (|it| it.test().age_s = 40 * 86_400, "good -, warning test-overdue"),
@@ -549,6 +549,10 @@ mod tests {
             (
                 |it| it.plans[0].warnings.push(Problem::named("state-lost", "a; b")),
                 "good -, warning state-lost",
+            ),
+            (
+                |it| it.plans[0].warnings.push(Problem::named("boot-untried", "a; b")),
+                "good -, unknown boot-untried",
             ),
             (
                 |it| {
