@@ -70,6 +70,13 @@ expect_guest_well db 1
 await_replica a1 db
 
 echo '== the site is lost on the way, and the replica has a point from during the migration'
+# On a busy machine, reading the writes of a faster guest takes longer than the guest may be held back.
+eventually has_no_overlay a1 db
+virsh_at a1 dumpxml db --inactive | sed 's/write_kib_s=200/write_kib_s=16/' | virsh_at a1 define /dev/stdin
+virsh_at a1 'destroy db; start db'
+expect_guest_well db 2
+protect db
+eventually is_current a1
 lab wan set --rate 8mbit
 # The migration must not end before the site does.
 hold a1 last-batch

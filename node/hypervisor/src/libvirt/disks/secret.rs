@@ -157,7 +157,8 @@ mod tests {
         let create = "create -f luks -o key-secret=lifeboat,iter-time=1,hash-alg=sha512";
         run("old", create, &file, &["1M"]).unwrap();
         let options = format!("driver=luks,key-secret={ID},file.filename={}", file.display());
-        let opens = |uuid| run(uuid, "map --image-opts", options.as_ref(), &[]).is_ok();
+        let opens =
+            |uuid| run(uuid, "map --output=json --image-opts", options.as_ref(), &[]).is_ok();
         assert_eq!(["old", "new", "other"].map(opens), [true, true, false]);
         assert!(Secret::stored(top.path(), "none").unwrap().is_none());
     }
