@@ -22,13 +22,26 @@ const RULES: &[(&str, &str)] = &[
     ("daemon/guard/guests.rs", "drivers::hypervisor::convert lifeboat_hypervisor"),
     (
         "daemon/arbiter/",
-        "config drivers::clock drivers::membership drivers::replicas::lock lifeboat_protocol",
+        "config drivers::clock drivers::membership drivers::lock lifeboat_protocol",
     ),
-    ("daemon/drivers/replicas/", "lifeboat_replica::round lifeboat_replica::session"),
-    ("daemon/drivers/dispatcher.rs", "api::variants"),
+    // Each of these three is built on those before it.
+    ("daemon/definitions/", "drivers config lifeboat_protocol lifeboat_hypervisor"),
+    (
+        "daemon/replication/",
+        "definitions drivers api config lifeboat_protocol lifeboat_carrier lifeboat_hypervisor lifeboat_replica::round lifeboat_replica::session",
+    ),
+    (
+        "daemon/recovery/",
+        "definitions replication drivers api config lifeboat_protocol lifeboat_hypervisor lifeboat_recovery",
+    ),
+    ("daemon/daemon/", "definitions replication recovery lifeboat_recovery"),
+    ("daemon/drivers/decider/", "lifeboat_recovery"),
+    ("daemon/drivers/boots/", "lifeboat_recovery::Request"),
+    ("daemon/gate/", "lifeboat_recovery"),
     ("daemon/drivers/requests/body.rs", "api::variants"),
     // Recoveries that releases without ownership records have stored.
-    ("daemon/drivers/replicas/", "compat::claims"),
+    ("daemon/definitions/kept.rs", "compat::claims"),
+    ("daemon/daemon/standby/", "compat::claims"),
     ("daemon/compat/claims.rs", "lifeboat_hypervisor lifeboat_protocol"),
     (
         "config/",
@@ -56,8 +69,6 @@ const RULES: &[(&str, &str)] = &[
     ("api/checks.rs", "lifeboat_hypervisor::preflight"),
     ("api/diagnosis.rs", "lifeboat_hypervisor::preflight"),
     ("api/problem.rs", "lifeboat_hypervisor::preflight::Finding"),
-    // A failed round's reason is the hypervisor's text, which may end with a code.
-    ("daemon/drivers/replicas/rounds.rs", "api::compat"),
     // Formulas, wording and constants that must match the protocol's.
     ("api/measure.rs", "lifeboat_protocol::vm::precopy_time"),
     ("render/words.rs", "lifeboat_protocol::view lifeboat_protocol::node::foresight"),
@@ -86,7 +97,8 @@ const RULES: &[(&str, &str)] = &[
 
 const CRATES: [&str; 6] = ["api", "cli", "config", "daemon", "demo", "render"];
 /// The parts of the product, as a crate's root names them. Any other name there is the crate's own.
-const PARTS: &str = "api compat config control daemon drivers render";
+const PARTS: &str =
+    "api compat config control daemon definitions drivers recovery render replication";
 /// Files that only re-export or call the others.
 const EXEMPT: [&str; 2] = ["daemon/lib.rs", "daemon/fuzz.rs"];
 
@@ -130,7 +142,9 @@ fn violations(file: &str, source: &str) -> Vec<String> {
         let path =
             format!("{}::", path.trim_start_matches("crate::").trim_start_matches("super::"));
         let is_below = |prefix: &str| path.starts_with(&format!("{prefix}::"));
-        let is_own = file.starts_with("api/") && (is_below("control") || is_below("compat"));
+        let is_own = file.starts_with("api/") && (is_below("control") || is_below("compat"))
+            // Other crates have modules of these names.
+            || !file.starts_with("daemon/") && ["definitions", "recovery", "replication"].into_iter().any(is_below);
         let is_foreign = path.starts_with("lifeboat_") || PARTS.split(' ').any(is_below) && !is_own;
         !stays_inside && is_foreign && !allowed.iter().copied().any(is_below)
     });

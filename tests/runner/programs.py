@@ -12,7 +12,7 @@ from .step import Kind, Step
 WITH_LIBVIRT = ("lifeboat", "lifeboat-hypervisor", "lifeboat-fuzz")
 """The packages whose tests differ with libvirt. They run in both builds, and all others in the build without."""
 
-COMPUTE = ("protocol", "units", "replica", "sim-net/", "sim-net:")
+COMPUTE = ("protocol", "units", "recovery", "replica", "sim-net/", "sim-net:")
 """The beginnings of the names of programs and parts that have no time limits."""
 
 PARTS = {

@@ -75,13 +75,13 @@ pub fn vm(one: lifeboat_hypervisor::Vm) -> Vm {
 pub fn network(bytes: &[u8]) {
     use crate::{
         config::{members::Token, shared::Setting},
-        drivers::{host::nut, membership, replicas, requests, transport},
+        drivers::{host::nut, membership, requests, standby, transport},
     };
     transport::fuzz(bytes);
     requests::fuzz(bytes);
     nut::fuzz(bytes);
     if let Ok(value) = serde_json::from_slice::<Value>(bytes) {
-        drop(requests::body::decode::<replicas::Request>("a1", &value));
+        drop(requests::body::decode::<standby::Request>("a1", &value));
         let signed = serde_json::from_value::<requests::signed::Signed>(value);
         drop(signed.map(|it| it.open("a1", "b1", &Default::default())));
     }

@@ -6,10 +6,13 @@
 pub mod arbiter;
 mod compat;
 pub mod daemon;
+mod definitions;
 pub mod drivers;
 pub mod fuzz;
 pub mod gate;
 pub mod guard;
+mod recovery;
+mod replication;
 
 use lifeboat_api::{self as api, control, legible, problem, test_results};
 use lifeboat_config::{self as config, identity, lifeline, panics};

@@ -24,8 +24,8 @@ pub use self::store::{key_file, set_up};
 use crate::{
     config::members::Key,
     drivers::{
+        lock,
         membership::{Connection, Endpoint, LIFETIME, LONGEST_BYTES, Reply},
-        replicas::lock,
     },
     identity::NodeIdentity,
 };

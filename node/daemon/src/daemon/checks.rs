@@ -21,7 +21,9 @@ use tracing::debug;
 pub(super) use self::links::store::check as check_links;
 use self::{links::Links, policy::PolicyJob};
 use super::{
+    dispatcher::{Dispatcher, Oversight},
     reply::{Promise, Reply, later, promised},
+    standby::Components,
     survey::Survey,
 };
 use crate::{
@@ -36,12 +38,10 @@ use crate::{
         carrier::CarrierLink,
         clock,
         decider::Decider,
-        dispatcher::{Dispatcher, Oversight},
         hypervisor::convert,
         measure,
         policies::{Attempt, Inquiry, Policies},
         preflight::{Answers, Checker, Schedule, check_vm, verdicts},
-        replicas::Service,
         requests::Client,
         transport::Transport,
     },
@@ -84,7 +84,7 @@ impl Checks {
         hypervisor: Arc<dyn Hypervisor>,
         transport: Transport,
         carrier: CarrierLink,
-        (standby, decider): (Option<Arc<Service>>, Decider),
+        (standby, decider): (Option<Components>, Decider),
         (findings, oversight): (Vec<watch::Receiver<Vec<Finding>>>, Oversight),
         node: &mut Node,
     ) -> Self {

@@ -10,7 +10,10 @@ use tokio::{
     time::Instant,
 };
 
-use super::events::EventLog;
+use super::{
+    dispatcher::{COMMAND, Oversight},
+    events::EventLog,
+};
 use crate::{
     api::{
         answer::Refusal,
@@ -21,7 +24,6 @@ use crate::{
     control::{OPERATOR_KEY, Request},
     drivers::{
         clock,
-        dispatcher::{COMMAND, Oversight},
         requests::{Client, Operator},
     },
     identity::NodeIdentity,

@@ -7,6 +7,7 @@ mod agreement;
 mod answer;
 mod checks;
 mod commands;
+mod dispatcher;
 mod estimates;
 mod events;
 mod host_shutdown;
@@ -18,11 +19,11 @@ mod membership;
 mod outage;
 mod outputs;
 mod records;
-mod replicas;
 mod reply;
 mod report;
 mod route;
 mod services;
+mod standby;
 mod start;
 mod steering;
 mod stopping;
@@ -67,8 +68,8 @@ use events::EventLog;
 use host_shutdown::HostShutdown;
 use housekeeping::Housekeeping;
 use membership::{Membership, News, Peers};
-use replicas::Standby;
 use services::Services;
+use standby::Standby;
 use stopping::Stopping;
 use watchdog::Watchdog;
 
@@ -132,6 +133,7 @@ impl Daemon {
                 stopping = Some(self.leave());
             }
             self.keep_house();
+            self.calls.handle(&mut self.node, lifeboat_recovery::Event::Turn);
             self.drain();
             self.calls.review(&self.node);
             if stopping.as_mut().is_some_and(|stopping| stopping.is_over(&self.node)) {
@@ -140,6 +142,7 @@ impl Daemon {
             self.carrier.follow(&self.node);
             self.membership.set_permits(self.node.has_permits());
             let deadline = clock::wake_at(self.node.next_deadline());
+            let turn_at = self.calls.next_deadline().map(clock::wake_at);
             tokio::select! {
                 failure = sources.background.failure() => break Err(failure),
                 Some(input) = sources.inputs.recv() => {
@@ -180,6 +183,7 @@ impl Daemon {
                 },
                 Some(command) = self.commands.next_reported() => self.events.add_command(command),
                 () = tokio::time::sleep_until(deadline) => self.handle(Input::Wake),
+                () = tokio::time::sleep_until(turn_at.unwrap_or(deadline)), if turn_at.is_some() => {}
                 Some(call) = self.calls.next() => self.calls.apply(&mut self.node, call),
                 () = self.housekeeping.next() => {}
                 Some(touched) = async { touched.as_mut()?.recv().await } => {

@@ -13,20 +13,19 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::{checks, membership, replicas::operations::store::Store, services};
+use super::{checks, membership, services};
 use crate::{
     config::{
         Config,
         address::Resolved,
         members::{Stored, store},
     },
-    drivers::{
-        background::Background,
-        replicas::{interrupted, kept, notes},
-        writable,
-    },
+    definitions::kept,
+    drivers::{background::Background, writable},
     gate::Gate,
     legible,
+    recovery::operations::store::Store,
+    replication::{interrupted, notes},
 };
 
 /// Within these limits, a scan is followed by a pause of so many times its duration.

@@ -27,8 +27,8 @@ use super::{
     housekeeping::Housekeeping,
     membership::{Membership, Peers},
     records,
-    replicas::Standby,
     services::Services,
+    standby::{Opened, Standby},
     watchdog::Watchdog,
 };
 use crate::{
@@ -40,7 +40,6 @@ use crate::{
         clock, decider,
         hypervisor::{self, HypervisorDriver},
         journal::{JournalState, JournalWriter, open_in_time},
-        replicas::Service,
         transport::{self, Limits},
         writable,
     },
@@ -100,27 +99,25 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
 
     let (inputs_sender, inputs) = mpsc::unbounded_channel();
     let (carrier, carrier_news) = Carrier::start(Arc::clone(&config), bound, &mut background);
-    let (notify, notices) = mpsc::unbounded_channel();
     let (decider, mut calls) = decider::connect();
-    let service =
-        Service::open(&config, &hypervisor, carrier.link(), notify, decider.clone(), &mut node)?;
-    let (service, facts) = service.unzip();
-    let failover = service.as_ref().map(|it| Arc::clone(it.failover()));
+    let opened =
+        Opened::new(&config, &hypervisor, carrier.link(), (&decider, &mut calls), &mut node)?;
+    let components = opened.as_ref().map(|it| it.components.clone());
+    let failover = components.as_ref().map(|it| Arc::clone(it.recovery.failover()));
     let (membership, membership_news) =
         Membership::start(&config, identity, hangups, failover, &mut background)?;
-    facts.into_iter().for_each(|it| calls.set_facts(it));
     let services = Services::start(&config, Some(Arc::clone(&hypervisor)), &mut background)?;
     let mut checks = Checks::new(
         Arc::clone(&config),
         Arc::clone(&hypervisor),
         transport.clone(),
         carrier.link(),
-        (service.clone(), decider.clone()),
+        (components.clone(), decider.clone()),
         (vec![unreadable.clone(), services.findings()], oversight),
         &mut node,
     );
-    let boots = service.as_ref().map(|it| (it.boots(), checks.client()));
-    let mut standby = Standby::start(service, checks.client(), notices, &mut background);
+    let boots = components.map(|it| (Arc::clone(it.recovery.boots()), checks.client()));
+    let mut standby = Standby::start(opened, checks.client(), &mut background);
     calls.change_facts(&mut node, |facts| facts.is_removed = membership.is_removed());
     standby.configure(&mut node, &mut calls, &config);
     agreement::apply(&mut node, &mut checks, &config, directory);

@@ -31,7 +31,7 @@ const UPGRADE: &str = "upgrade it, or use `virsh metadata` there";
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Request {
+pub(crate) enum Request {
     /// Response: a [`StoredPolicy`] for each VM that the host has, by id.
     Policies { vms: Vec<VmId> },
     /// Response: [`StoredPolicy`].
@@ -89,7 +89,7 @@ pub(crate) struct Policies {
 }
 
 impl Policies {
-    pub(super) async fn serve(&self, request: Request) -> Result<Value, RequestError> {
+    pub(crate) async fn serve(&self, request: Request) -> Result<Value, RequestError> {
         match request {
             Request::Policies { vms } => response(self.read(&vms).await?),
             Request::ChangePolicy { vm, change } => response(self.change(vm, &change).await?),

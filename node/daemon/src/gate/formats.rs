@@ -27,10 +27,11 @@ pub struct Guarded {
     pub(crate) needs_permit: bool,
 }
 
-impl Guarded {
-    /// Whether only the daemon can release it after a boot.
-    pub(crate) fn needs_daemon(&self) -> bool {
-        self.probe.is_none()
+impl From<lifeboat_recovery::Guarded> for Guarded {
+    fn from(
+        lifeboat_recovery::Guarded { name, probe, needs_permit }: lifeboat_recovery::Guarded,
+    ) -> Self {
+        Self { name, probe, needs_permit }
     }
 }
 

@@ -22,7 +22,8 @@ use std::{
 };
 
 use lifeboat_hypervisor::{optional, preflight::Finding, replicas::LocalDisk};
-use lifeboat_protocol::{codes::Code, ids::VmId, ownership::Fence};
+use lifeboat_protocol::{codes::Code, ids::VmId};
+use lifeboat_recovery::{Fences, Marks as Marked};
 
 pub use self::{formats::Guarded, starts::Domain, stops::Stamp};
 use self::{
@@ -36,20 +37,6 @@ pub const HOOK: &str = "/etc/libvirt/hooks/qemu.d/lifeboat";
 const GUARDED: &str = "guarded.json";
 const EXPOSED: &str = "recoverable.json";
 const FENCES: &str = "fences.json";
-
-/// Each with its VM's name.
-pub(crate) type Fences = BTreeMap<VmId, (String, Fence)>;
-
-/// What libvirt's hook and commands have left for the daemon.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Marked {
-    /// The VMs whose start may have passed the gate unseen by the daemon.
-    pub(crate) starting: BTreeSet<VmId>,
-    /// The VMs whose start was refused for a reason that may pass.
-    pub(crate) wanted: BTreeSet<VmId>,
-    /// The names of the VMs that were unfenced in this boot while no daemon answered.
-    pub(crate) released: BTreeSet<String>,
-}
 
 #[derive(Debug, Clone)]
 pub struct Gate {

@@ -3,6 +3,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use lifeboat_protocol::ownership::Fence;
+
 use super::*;
 
 const GUARDED_1: &str = include_str!("samples/guarded-1.json");

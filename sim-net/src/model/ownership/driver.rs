@@ -102,6 +102,7 @@ impl World {
             Err(error) => return assert!(self[host].is_damaged, "{error}"),
         }
         self.inject_at_start(host);
+        self.start_recovery(host);
         self.restore_leases(host);
         self.report_facts(host);
         self.post(host, Event::List);
@@ -117,33 +118,36 @@ impl World {
     }
 
     pub(super) fn report_facts(&mut self, host: Name) {
+        if self.strict.is_some() {
+            return self.report_strict_facts(host);
+        }
         let (mut facts, now) = (Facts::default(), self.clock(host));
         (facts.boot, facts.is_removed) = (self[host].boot, self[host].is_removed);
         facts.gated.extend(self[host].gate.is_guarded.then_some(VM));
-        self.add_strict_facts(host, &mut facts);
         self.call(host, |node| node.track_owners(now, facts));
     }
 
     /// Does one thing that is due, so that a fault can strike before the next.
     pub(super) fn drive(&mut self, host: Name) {
-        let has_acted = self.store_gate(host)
-            || self.continue_start(host)
-            || self.do_duty(host)
-            || self.continue_recovery(host)
-            || self.replay_start(host)
-            || self.clean_up(host)
-            || self.protect(host);
-        if has_acted {
+        let has_acted = match self.strict.is_some() {
+            true => self.drive_recovery(host) || self.continue_recovery(host),
+            false => {
+                self.store_gate(host)
+                    || self.do_duty(host)
+                    || self.continue_recovery(host)
+                    || self.replay_start(host)
+            }
+        };
+        if has_acted || self.clean_up(host) || self.protect(host) {
             self.note_change();
             self.post(host, Event::Drive);
         }
     }
 
     pub(super) fn store_gate(&mut self, host: Name) -> bool {
-        if self.strict.is_some() {
-            return self.write_gate(host);
-        }
-        let Some(node) = self[host].daemon.as_deref() else { return false };
+        let Some(node) = self[host].daemon.as_deref().filter(|_| self.strict.is_none()) else {
+            return false;
+        };
         let Some(mut fences) = node.fences(self.clock(host)) else { return false };
         let (is_guarded, probe) = (node.guarded_vms().contains(&VM), node.probe(VM));
         let fence = fences.pop().map(|(_, fence)| fence);
@@ -167,15 +171,19 @@ impl World {
                 self.set_domain(host, Some(Copy::ShutOff));
             }
             Some((_, Duty::Retire)) if !self[host].is_active() => {
-                self.set_domain(host, None);
-                self[host].set_disk_aside();
+                self.retire(host);
                 self[host].gate.is_wanted = false;
                 self.call(host, |node| node.retired(now, VM));
-                self.audit.mark(Mark::Retired);
             }
             _ => return false,
         }
         true
+    }
+
+    pub(super) fn retire(&mut self, host: Name) {
+        self.set_domain(host, None);
+        self[host].set_disk_aside();
+        self.audit.mark(Mark::Retired);
     }
 
     fn continue_recovery(&mut self, host: Name) -> bool {
@@ -224,18 +232,12 @@ impl World {
     }
 
     fn replay_start(&mut self, host: Name) -> bool {
-        if self.strict.is_some() && self[host].domain.is_none() {
-            self[host].gate.is_wanted = false;
-        }
         let one = &self[host];
         let starts = one.gate.is_wanted
             && one.is_shut_off()
             && (one.asks(|node| node.may_start(self.clock(host), VM))
                 || self.replays_wrongly(host));
-        if starts && self.strict.is_some() {
-            self.audit.mark(Mark::Replayed);
-            return self.start_through_hook(host);
-        } else if starts {
+        if starts {
             self.audit.mark(Mark::Replayed);
             self.run_guest(host);
         }

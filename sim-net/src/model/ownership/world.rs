@@ -27,7 +27,7 @@ use super::{
     hypervisor::Migration,
     network::{Delivery, Network, is_ownership},
     planted::Planted,
-    strict::Strict,
+    strict::{Driver, Strict},
 };
 
 pub(super) const TICK: Duration = Duration::from_millis(500);
@@ -346,11 +346,21 @@ impl World {
 
     /// Calls a host's node, if it runs, and executes the outputs.
     pub(super) fn call<T>(&mut self, host: Name, call: impl FnOnce(&mut Node) -> T) -> Option<T> {
+        self.call_both(host, |node, _| call(node))
+    }
+
+    /// The same with the driver of its recoveries, which only a strict world has.
+    pub(super) fn call_both<T>(
+        &mut self,
+        host: Name,
+        call: impl FnOnce(&mut Node, Option<&mut Driver>) -> T,
+    ) -> Option<T> {
         if self.is_hung(host) {
             return None;
         }
-        let node = Arc::make_mut(self[host].daemon.as_mut()?);
-        let result = call(node);
+        let one = &mut self[host];
+        let node = Arc::make_mut(one.daemon.as_mut()?);
+        let result = call(node, one.strict.driver.as_mut());
         let orders = Vec::from_iter(std::iter::from_fn(|| node.poll_power_order()));
         let outputs = Vec::from_iter(std::iter::from_fn(|| node.poll_output()));
         let steps = node.take_ownership_steps();

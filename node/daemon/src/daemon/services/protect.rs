@@ -17,14 +17,14 @@ use tokio::{
 
 use super::context::{Context, Topic};
 use crate::{
-    api::compat,
     api::{
-        Request, VmInfo,
+        Request, VmInfo, compat,
         replicas::{Changed, Chosen, DEFAULT_EVERY_S, Keep, Protect, ReplicaRequest},
     },
     config::services::AutoProtect,
-    drivers::{hypervisor::convert, replicas::notes},
+    drivers::hypervisor::convert,
     problem,
+    replication::notes,
 };
 
 const EVERY: Duration = Duration::from_secs(10);

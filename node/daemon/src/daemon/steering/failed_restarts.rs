@@ -8,16 +8,15 @@ use std::{
 use futures::future::join_all;
 use lifeboat_protocol::message::VmState;
 
+use super::super::{
+    answer::Handler,
+    reply::{Reply, later},
+};
 use crate::{
-    api::compat,
-    api::steering::FailedRestart,
-    daemon::{
-        answer::Handler,
-        reply::{Reply, later},
-    },
+    api::{compat, steering::FailedRestart},
     drivers::{
         clock,
-        replicas::{Request, ask},
+        standby::{Request, ask},
     },
     legible,
 };

@@ -6,14 +6,13 @@ use futures::future::join_all;
 use lifeboat_protocol::{VmId, membership::Liveness};
 use tokio::time::Instant;
 
-use crate::{
-    daemon::{
-        answer::Handler,
-        infos::moved_info,
-        reply::{Reply, later},
-    },
-    drivers::{clock, dispatcher::STALE_DEFINITIONS, requests::Client},
+use super::super::{
+    answer::Handler,
+    dispatcher::STALE_DEFINITIONS,
+    infos::moved_info,
+    reply::{Reply, later},
 };
+use crate::drivers::{clock, requests::Client};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 

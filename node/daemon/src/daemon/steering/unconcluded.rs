@@ -10,17 +10,13 @@ use lifeboat_protocol::{
 };
 use tokio::time::Instant;
 
-use crate::{
-    daemon::{
-        answer::Handler,
-        infos::moved_info,
-        reply::{Reply, later},
-    },
-    drivers::{
-        clock,
-        dispatcher::{UNCONCLUDED, Unconcluded},
-    },
+use super::super::{
+    answer::Handler,
+    dispatcher::{UNCONCLUDED, Unconcluded},
+    infos::moved_info,
+    reply::{Reply, later},
 };
+use crate::drivers::clock;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 

@@ -1,10 +1,6 @@
 //! All that a task can ask the event loop to change in the protocol, beside its inputs.
 
-use std::{
-    cell::LazyCell,
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use lifeboat_protocol::{
     Input, Instant, MoveId, Node, NodeId, VmId,
@@ -12,13 +8,13 @@ use lifeboat_protocol::{
     input::ArrivalEvent,
     leases::{Answer, Finding, Grantor, Inquiry, List, Report, Version, Wishes},
     membership::Liveness,
-    ownership::{Cause, Exposed, Fence, RecoveryOrder, Refusal, StartKind},
+    ownership::{Cause, Exposed, Fence, RecoveryOrder, Refusal},
     view::NodeView,
 };
+use lifeboat_recovery::{Fences, unfence};
 use tokio::sync::oneshot;
 
 use super::{Calls, Decider, Kind, answered};
-use crate::gate::{Fences, Guarded};
 
 /// Gives each change a variant, a method of [`Decider`] that sends it, and its effect.
 macro_rules! changes {
@@ -78,17 +74,11 @@ changes! { |node, now, calls|
     EndHold: fn end_hold(order: RecoveryOrder) -> bool {
         awaits_boot(node, order.vm)
             && is_held_for_confirmed(node, now, &order)
-            && unfence(node, now, order.vm, order.is_not_held).is_ok()
-    }
-    Unfence: fn unfence(vm: VmId, is_not_held: bool) -> Result<(), Refusal> {
-        unfence(node, now, vm, is_not_held)
+            && unfence::begin(node, now, order.vm, order.is_not_held).is_ok()
     }
     /// Ends a conflict in favour of this host. Can be repeated.
     KeepInstance: fn keep_instance(vm: VmId) -> Result<(), Refusal> {
         if is_owned_by(node, vm, Cause::Chosen) { Ok(()) } else { node.keep_instance(now, vm) }
-    }
-    Retired: fn retired(vm: VmId) -> () {
-        node.retired(now, vm)
     }
 
     TakeWishes: fn take_wishes() -> Wishes {
@@ -120,64 +110,13 @@ changes! { |node, now, calls|
         node.recover_unattended(now, order)
     }
 
-    RequestStart: fn request_start(vm: VmId, kind: StartKind) -> Result<(), Refusal> {
-        node.request_start(now, vm, kind)
-    }
-    /// Returns whether the result is still wanted.
-    ComparingDisks: fn comparing_disks(vm: VmId) -> bool {
-        node.comparing_disks(now, vm)
-    }
-    DisksCompared: fn disks_compared(vm: VmId, are_current: bool) -> () {
-        node.disks_compared(now, vm, are_current)
-    }
-
-    /// Returns what the gate's files are to say, unless the protocol has yet to decide.
-    GateChanging: fn gate_changing() -> Option<(BTreeMap<VmId, Guarded>, Fences)> {
-        decisions(node, now).inspect(|(guarded, fences)| {
-            // While a file changes, only what both its old and its new contents say counts.
-            calls.change_facts(node, |facts| {
-                facts.closed.retain(|vm| fences.contains_key(vm));
-                facts.gated.retain(|vm| guarded.contains_key(vm));
-                facts.held.retain(|vm| guarded.get(vm).is_some_and(Guarded::needs_daemon));
-            })
-        })
-    }
-    /// No start of the `closed` VMs passes the gate, and those of the `starting` ones may have.
-    GateClosed: fn gate_closed(closed: BTreeSet<VmId>, starting: BTreeSet<VmId>) -> () {
-        calls.change_facts(node, |facts| (facts.closed, facts.starting) = (closed, starting))
-    }
-    /// The gate holds the `gated` VMs after a boot. Only the daemon can release the `held` ones.
-    GateStored: fn gate_stored(gated: BTreeSet<VmId>, held: BTreeSet<VmId>) -> () {
-        calls.change_facts(node, |facts| (facts.gated, facts.held) = (gated, held))
-    }
-    Starting: fn set_starting(vms: BTreeSet<VmId>) -> () {
-        calls.change_facts(node, |facts| facts.starting = vms)
+    /// The fences that the gate has. `None` until the protocol has decided.
+    Fences: fn fences() -> Option<Fences> {
+        calls.fences().cloned()
     }
     Exposed: fn set_exposed(names: BTreeSet<String>) -> () {
         calls.change_facts(node, |facts| facts.exposed = Exposed::Named(names))
     }
-}
-
-fn unfence(node: &mut Node, now: Instant, vm: VmId, is_not_held: bool) -> Result<(), Refusal> {
-    if is_not_held { node.unfence_not_held(now, vm) } else { node.unfence(now, vm) }
-}
-
-fn decisions(node: &Node, now: Instant) -> Option<(BTreeMap<VmId, Guarded>, Fences)> {
-    let name = |vm: VmId| node.owner_view(vm).map_or_else(|| vm.to_string(), |view| view.name);
-    // An exposed VM is held before it has a record.
-    let listed = LazyCell::new(|| node.vms_view(now));
-    let fences = node.fences(now)?.into_iter().map(|(vm, fence)| {
-        let is_unrecorded = matches!(fence, Fence::Held(_)) && node.owner_view(vm).is_none();
-        let own = is_unrecorded.then(|| {
-            let me = node.directory().name(node.id());
-            listed.iter().find(|it| it.vm.vm.id == vm && it.host == me)
-        });
-        (vm, (own.flatten().map_or_else(|| name(vm), |it| it.vm.vm.name.clone()), fence))
-    });
-    let guarded = node.guarded_vms().into_iter().map(|vm| {
-        (vm, Guarded { name: name(vm), probe: node.probe(vm), needs_permit: node.has_permits() })
-    });
-    Some((guarded.collect(), fences.collect()))
 }
 
 pub(crate) fn is_owned_by(node: &Node, vm: VmId, cause: Cause) -> bool {

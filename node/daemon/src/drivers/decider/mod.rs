@@ -4,10 +4,15 @@
 
 mod changes;
 mod news;
+mod recovery;
 
-use std::time::Duration;
+use std::{
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
-use lifeboat_protocol::{Instant, Node, ownership::Facts};
+use lifeboat_protocol::{Instant, Node};
+use lifeboat_recovery::{Event, Outcome, Request, RequestId};
 use tokio::{
     sync::{
         mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
@@ -16,7 +21,7 @@ use tokio::{
     time::timeout,
 };
 
-use self::changes::Change;
+use self::{changes::Change, recovery::Machine};
 pub(crate) use self::{
     changes::{awaits_boot, is_held_for_confirmed, is_owned_by},
     news::{News, RECONCILE_EVERY},
@@ -32,6 +37,8 @@ enum Kind {
     Read(Reader),
     Change(Change),
     News,
+    Recovery(Event),
+    Request(RequestId, Request, oneshot::Sender<Outcome>),
 }
 
 /// The tasks' end. No call returns once the event loop has ended, so that no task acts without a decision.
@@ -39,20 +46,24 @@ enum Kind {
 pub(crate) struct Decider {
     calls: UnboundedSender<Call>,
     news: watch::Receiver<()>,
+    requests: Arc<AtomicU64>,
 }
 
 /// The event loop's end.
 pub(crate) struct Calls {
     queue: UnboundedReceiver<Call>,
     readers: Vec<Reader>,
-    /// What the protocol is told about the gate and this host. `None` without a gate.
-    facts: Option<Facts>,
+    /// `None` without a gate.
+    machine: Option<Machine>,
     news: watch::Sender<()>,
 }
 
 pub(crate) fn connect() -> (Decider, Calls) {
     let ((calls, queue), (sender, news)) = (unbounded_channel(), watch::channel(()));
-    (Decider { calls, news }, Calls { queue, readers: Vec::new(), facts: None, news: sender })
+    (
+        Decider { calls, news, requests: Arc::default() },
+        Calls { queue, readers: Vec::new(), machine: None, news: sender },
+    )
 }
 
 impl Decider {
@@ -134,6 +145,8 @@ impl Calls {
             }
             Kind::Change(change) => change.apply(node, clock::now(), self),
             Kind::News => self.announce(),
+            Kind::Recovery(event) => self.handle(node, event),
+            Kind::Request(id, request, answer) => self.begin_request(node, id, request, answer),
         }
     }
 
@@ -153,27 +166,6 @@ impl Calls {
     /// Wakes all that wait for [`News`].
     pub(crate) fn announce(&self) {
         self.news.send_replace(());
-    }
-
-    /// Has the protocol track owners from the first [`Self::change_facts`] on.
-    pub(crate) fn set_facts(&mut self, facts: Facts) {
-        self.facts = Some(facts);
-    }
-
-    /// `None` without a gate.
-    pub(crate) fn facts(&self) -> Option<&Facts> {
-        self.facts.as_ref()
-    }
-
-    /// Has no effect without a gate.
-    pub(crate) fn change_facts(&mut self, node: &mut Node, change: impl FnOnce(&mut Facts)) {
-        let Some(facts) = &mut self.facts else { return };
-        let before = facts.clone();
-        change(facts);
-        node.track_owners(clock::now(), facts.clone());
-        if *facts != before {
-            self.announce();
-        }
     }
 }
 

@@ -16,7 +16,7 @@ use std::{
 use lifeboat_protocol::output::{Notice, NoticeKind};
 use tokio::sync::{mpsc::UnboundedSender, watch};
 
-use super::{decider::Decider, membership::Endpoint, replicas::lock};
+use super::{decider::Decider, lock, membership::Endpoint};
 use crate::{
     config::{Config, failover::Failover, members::Member},
     identity::NodeIdentity,

@@ -33,7 +33,7 @@ use tracing::{debug, info, warn};
 
 use super::{cleanup::Ticket, convert, disk_pages::DiskPages, queues::Queues};
 use crate::drivers::{
-    carrier::CarrierLink, decider::Decider, host::page_cache::CacheLink, replicas::boots::Boots,
+    boots::Boots, carrier::CarrierLink, decider::Decider, host::page_cache::CacheLink,
     requests::Client,
 };
 

@@ -17,8 +17,8 @@ use lifeboat_protocol::{Incarnation, Input, Node, VmId, ownership::Progress, res
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::{
-    background::Background, carrier::CarrierLink, decider::Decider, host::page_cache::PageCache,
-    replicas::boots::Boots, requests::Client,
+    background::Background, boots::Boots, carrier::CarrierLink, decider::Decider,
+    host::page_cache::PageCache, requests::Client,
 };
 use crate::config::Config;
 pub(crate) use act::{Endpoint, Task};

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The name that wraps a [`Request`].
-pub(super) const SERVICE: &str = "link";
+pub(crate) const SERVICE: &str = "link";
 /// The carrier's name for the share of a measurement. The name of a real link has a `>`.
 pub(crate) const SHARE: &str = "measurement";
 /// After this time either end gives up.
@@ -35,7 +35,7 @@ const LONGEST: Duration = Duration::from_secs(30);
 /// What the source of a measurement asks of other hosts. All are idempotent.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Request {
+pub(crate) enum Request {
     /// To the destination: accept this move and discard its data.
     Accept { id: String },
     /// To the destination. Response: [`Count`].
@@ -83,7 +83,7 @@ impl Measurer {
     }
 
     /// Serves a request of the host `from`.
-    pub(super) async fn serve(
+    pub(crate) async fn serve(
         &self,
         config: &Config,
         from: &str,

@@ -132,7 +132,7 @@ impl Checker {
         Self { reported, ..self }
     }
 
-    pub(in crate::drivers) async fn serve(
+    pub(crate) async fn serve(
         &self,
         client: &Client,
         request: Request,

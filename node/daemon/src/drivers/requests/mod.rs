@@ -1,7 +1,7 @@
 //! Requests between daemons, outside the protocol's state machine.
 //!
 //! This module carries JSON and knows no service. Each service defines its requests as an enum, and the
-//! [dispatcher](super::dispatcher) routes them.
+//! dispatcher in `daemon/` routes them.
 //!
 //! Invariant: silence, or a message that cannot be decoded, is never reported as [`RequestError::Unsupported`].
 

@@ -16,14 +16,14 @@ use super::requests::{Client, RequestError, body::response};
 use crate::legible;
 
 /// The name that wraps a [`Request`].
-pub(super) const SERVICE: &str = "segment";
+pub(crate) const SERVICE: &str = "segment";
 const ETHERNET_MTU: usize = 1500;
 const TRIES: usize = 4;
 const ARRIVES_WITHIN: Duration = Duration::from_millis(200);
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Request {
+pub(crate) enum Request {
     /// To a destination. Response: [`Outcome`].
     Listen { source: String, theirs: Attachment, own: Attachment },
     /// To a source. Response: its MTU, and whether its bridge filters that VLAN.
@@ -43,7 +43,7 @@ fn wrapped(request: &Request) -> Value {
     serde_json::json!({ SERVICE: request })
 }
 
-pub(super) async fn serve(
+pub(crate) async fn serve(
     hypervisor: &dyn Hypervisor,
     client: &Client,
     request: Request,

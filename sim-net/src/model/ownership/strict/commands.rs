@@ -1,12 +1,13 @@
 //! Faults, and the commands of operators and managers.
 
 use lifeboat_protocol::{
-    Input,
+    Input, Node,
     command::Command as NodeCommand,
     journal::{self, Key, Value},
     ownership::{Progress, RecoveryOrder, Refusal},
     vm::Copy,
 };
+use lifeboat_recovery::{Outcome, Request, RequestId, unfence};
 
 use super::super::{
     actions::{Action, require},
@@ -76,7 +77,8 @@ impl World {
     pub(super) fn is_takeover_open(&self) -> bool {
         let is_open = |host: Name| {
             self[host].strict.is_ordered
-                && self[host].asks(|node| node.recovery_progress(VM) == Progress::Waiting)
+                && (self[host].strict.unfencing.is_some()
+                    || self[host].asks(|node| node.recovery_progress(VM) == Progress::Waiting))
         };
         !self.options().is_careless && self.names().any(is_open)
     }
@@ -308,16 +310,28 @@ impl World {
                 && !self[host].is_removed
                 && self.confirms_silence(host),
         )?;
+        require(self[host].strict.unfencing.is_none())?;
         let now = self.clock(host);
         self.insist(host, |world, is_not_held| {
-            world.call(host, |node| {
-                if is_not_held { node.unfence_not_held(now, VM) } else { node.unfence(now, VM) }
-            })
+            // The command first tries it on a copy of the node.
+            let mut node = Node::clone(world[host].daemon.as_ref()?);
+            let tried = unfence::begin(&mut node, now, VM, is_not_held);
+            if tried.is_ok() {
+                let request = Request::Unfence { name: VM_NAME.into(), is_not_held };
+                world[host].strict.unfencing = Some(world.request(host, request)?);
+            }
+            Some(tried)
         })?;
         self.note_start_of_arrival(host);
         self[host].gate.is_wanted = true;
         self.audit.mark(Mark::Unfenced);
         Some(())
+    }
+
+    pub(super) fn take_command_answer(&mut self, host: Name, id: RequestId, outcome: Outcome) {
+        if self[host].strict.unfencing.take_if(|it| *it == id).is_some() {
+            self.log(|_| format!("  {host:?} ends its unfence: {outcome:?}"));
+        }
     }
 
     fn declare_dead(&mut self, host: Name) -> Option<()> {

@@ -12,6 +12,7 @@ mod commands;
 mod hook;
 mod leases;
 mod members;
+mod recovery;
 mod rolling;
 mod runbook;
 mod scripted;
@@ -23,12 +24,11 @@ mod walk;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use lifeboat_protocol::{
-    MoveId, VmId,
-    ownership::{Facts, StartKind, trace::Step},
-};
+use lifeboat_protocol::{MoveId, VmId, ownership::trace::Step};
+use lifeboat_recovery::RequestId;
 
-use self::{hook::Decisions, leases::Leases, spec::Spec, virsh::Virsh};
+pub(super) use self::recovery::Driver;
+use self::{hook::Asking, leases::Leases, spec::Spec, virsh::Virsh};
 pub use self::{leases::walk as lease_walk, walk::walk};
 use super::{
     checks::{Mark, Rule},
@@ -48,6 +48,8 @@ struct Options {
     has_manager: bool,
     /// Whether the operator confirms what is not true.
     is_careless: bool,
+    /// A bug that the checks must find: the gate's marks are listed before its fences are published.
+    lists_marks_first: bool,
 }
 
 #[derive(Debug, Clone, Default, Hash)]
@@ -78,16 +80,13 @@ pub(super) struct Host {
     steps: VecDeque<(u64, Step)>,
     joined: BTreeSet<Name>,
     removed: BTreeSet<Name>,
-    /// What the daemon is writing to the gate.
-    writing: Option<Decisions>,
-    /// What it has reported of the gate: whether that is closed, and holds the VM without a probe.
-    reported: (bool, bool),
+    pub(super) driver: Option<Driver>,
+    /// The `unfence` that has yet to end.
+    unfencing: Option<RequestId>,
     /// Whether the gate was written from the VM's record, under the rules with permits.
     gate_has_record: bool,
     /// The start for which the hook waits.
-    asking: Option<StartKind>,
-    /// The result of a comparison of disks that has begun, and the ticks that it still takes.
-    comparing: Option<(bool, u8)>,
+    asking: Option<Asking>,
     /// A start has passed the hook, and QEMU does not run yet.
     is_starting: bool,
     /// The hook's mark of a start, until the daemon has listed the guest.
@@ -135,24 +134,13 @@ impl World {
         self.strict.as_ref().map(|it| it.options).unwrap_or_default()
     }
 
-    pub(super) fn add_strict_facts(&self, host: Name, facts: &mut Facts) {
-        let Some(strict) = &self.strict else { return };
-        let Host { reported: (is_closed, is_held), has_start_mark, .. } = self[host].strict;
-        (facts.converts, facts.is_traced) =
-            (strict.converts || strict.upgraded.contains(&host), true);
-        facts.trusts_site_fencing = strict.options.has_manager && host.site() == "a";
-        facts.closed.extend(is_closed.then_some(VM));
-        facts.held.extend(is_held.then_some(VM));
-        facts.starting.extend(has_start_mark.then_some(VM));
-    }
-
     pub(super) fn tick_strict(&mut self) {
         if self.strict.is_some() {
             self.tick_leases();
             self.spread_members();
             self.names().for_each(|host| self.launch(host));
-            self.names().for_each(|host| self.continue_comparison(host));
             self.advance_virsh();
+            self.names().for_each(|host| self.watch_marks(host));
         }
     }
 
@@ -202,7 +190,7 @@ impl World {
     pub(super) fn note_daemon_stopped(&mut self, host: Name) {
         let one = &mut self[host].strict;
         one.steps.clear();
-        (one.durable, one.writing, one.reported, one.asking, one.comparing) = Default::default();
+        (one.durable, one.driver, one.unfencing, one.asking) = Default::default();
         let is_probing = self[host].probing.is_some();
         if let Some(strict) = self.strict.as_mut().filter(|_| !is_probing) {
             strict.spec.end_poll(host);

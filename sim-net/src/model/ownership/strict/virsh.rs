@@ -1,16 +1,8 @@
 //! `virsh migrate`, one step at each tick. It needs no daemon at its source, and leaves autostart as it is.
 
-use lifeboat_protocol::{
-    ownership::{Progress, StartKind},
-    vm::Copy,
-};
+use lifeboat_protocol::{ownership::StartKind, vm::Copy};
 
-use super::super::{
-    actions::require,
-    checks::Mark,
-    host::{Name, VM},
-    world::World,
-};
+use super::super::{actions::require, checks::Mark, host::Name, world::World};
 
 #[derive(Debug, Clone, Copy, Hash)]
 pub(super) struct Virsh {
@@ -67,11 +59,8 @@ impl World {
                 && !one.strict.is_starting,
         )?;
         require(one.asks(|node| node.has_permits()) || one.daemon.is_none())?;
-        let now = self.clock(to);
         // Without its daemon, the hook refuses a VM that has a record.
-        let result = self.call(to, |node| node.request_start(now, VM, StartKind::Incoming))?;
-        self.accepted(to, result)?;
-        self[to].strict.asking = Some(StartKind::Incoming);
+        self.ask_for_permit(to, StartKind::Incoming)?;
         let before = self[to].domain;
         self.rules().virsh =
             Some(Virsh { from, to, undefines, is_recorded, before, stage: Stage::Asking(ticks) });
@@ -86,10 +75,9 @@ impl World {
         self.note_change();
         let stage = match job.stage {
             Stage::Asking(ticks) => {
-                let node = self[to].daemon.as_ref().filter(|_| self[to].strict.asking.is_some());
-                match node.map(|node| node.start_progress(VM, StartKind::Incoming)) {
-                    Some(Progress::Waiting) => return,
-                    Some(Progress::Owned) if self[to].domain == job.before => {}
+                match self[to].strict.asking.map(|it| it.is_granted) {
+                    Some(false) => return,
+                    Some(true) if self[to].domain == job.before => {}
                     _ => return self.break_virsh_of(from),
                 }
                 if !self.passes_guard(to) {

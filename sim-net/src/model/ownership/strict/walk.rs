@@ -17,6 +17,10 @@ const COMMANDS: usize = 24;
 
 /// Runs the strict walk of a seed, and heals the world at its end.
 pub fn walk(seed: u64, is_traced: bool) -> Walk {
+    walk_with(seed, is_traced, false)
+}
+
+pub(super) fn walk_with(seed: u64, is_traced: bool, lists_marks_first: bool) -> Walk {
     let mut random = SplitMix::named(seed, "permits");
     let setup = Setup {
         hosts: *random.pick(&[3, 4, 4]),
@@ -30,6 +34,7 @@ pub fn walk(seed: u64, is_traced: bool) -> Walk {
         has_newcomer: setup.hosts == 4 && random.permille(400),
         has_manager: setup.hosts == 4 && setup.shares_disks && random.permille(600),
         is_careless: random.permille(150),
+        lists_marks_first,
     };
     Walk::of(World::strict_world(setup, options, is_traced), |world| wander(world, &mut random))
 }
@@ -68,12 +73,30 @@ pub(super) fn wander(world: &mut World, random: &mut SplitMix) {
             Command::Shared(Action::Fail(..) | Action::Lose(_) | Action::Corrupt(_)) => 0,
             _ => *random.pick(&[4, 30, 80]),
         };
-        (0..random.below(steps)).for_each(|_| _ = world.apply(Action::Step));
+        for _ in 0..random.below(steps) {
+            world.apply(Action::Step);
+            world.strike_between_jobs(random);
+        }
         if world.audit.broken().is_some() {
             return;
         }
     }
     world.run_command(Command::Heal);
+}
+
+impl World {
+    /// Sometimes a daemon crashes, or an administrator starts the VM, while a job of that host is due.
+    pub(super) fn strike_between_jobs(&mut self, random: &mut SplitMix) {
+        let Some(host) = self.names().find(|it| self.has_job(*it) && !self.is_hung(*it)) else {
+            return;
+        };
+        match random.below(1000) {
+            0..6 => self.run_command(Command::Shared(Action::RestartDaemon(host))),
+            6..10 => self.run_command(Command::Shared(Action::PowerCut(host))),
+            10..100 if self[host].gate.allows_start() => self.run_command(Command::Start(host)),
+            _ => false,
+        };
+    }
 }
 
 fn draw(world: &World, random: &mut SplitMix, omitted: u64) -> Command {

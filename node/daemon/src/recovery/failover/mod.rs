@@ -1,0 +1,301 @@
+//! Recovers the opted-in VMs of lost hosts, and says what it does and why.
+//!
+//! Each host that could recover a VM plans that recovery, and declares its intent if it is the target. The first whose
+//! evidence is complete starts one operation for all lost VMs, so that they boot in order. Each target checks its own
+//! evidence again.
+
+mod fence_agents;
+mod status;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use lifeboat_protocol::{
+    Node, NodeId, VmId,
+    failover::{Obstacle, Stage, View},
+    output::NoticeKind,
+};
+use tokio::time::{Instant, sleep};
+
+use self::fence_agents::FenceAgents;
+pub(crate) use self::status::answer;
+use super::{
+    Recovery,
+    recover::{self, Takers},
+};
+use crate::{
+    api::{
+        answer::Refusal,
+        failover::State,
+        replicas::{RecoveryInfo, RecoveryOutcome},
+    },
+    drivers::{
+        failover::Topic, hypervisor::convert, lock, requests::Client, standby::snapshot::Snapshot,
+    },
+    legible, problem,
+    problem::Problem,
+};
+
+const EVERY: Duration = Duration::from_millis(250);
+const CALM_EVERY: Duration = Duration::from_secs(1);
+/// Well within the life of an intent.
+const PLANNED_EVERY: Duration = Duration::from_secs(5);
+/// How long each host waits for those before it by name to start the operation.
+const TURN: Duration = Duration::from_secs(2);
+const RETRIED_AFTER: Duration = Duration::from_secs(20);
+const ATTEMPTS: u32 = 5;
+
+/// What this host knows of a lost VM beyond its stage.
+#[derive(Default)]
+struct Lost {
+    /// Why the last plan would not recover it.
+    refusal: Option<String>,
+    /// `None` unless a host is being fenced. An error says why no agent has confirmed.
+    fencing: Option<Result<(), String>>,
+    /// How often in a row its operation could not be started, and the last reason.
+    unstarted: Option<(u32, String)>,
+    /// Whether "failover begins" was logged for an operation that has not started yet.
+    is_announced: bool,
+    ready_since: Option<Instant>,
+    attempts: u32,
+    attempted_at: Option<Instant>,
+    told: BTreeSet<State>,
+}
+
+#[derive(Default)]
+pub(super) struct Losses(Mutex<BTreeMap<VmId, Lost>>);
+
+struct Watch {
+    recovery: Arc<Recovery>,
+    client: Arc<Client>,
+    agents: FenceAgents,
+    planned_at: Option<Instant>,
+    unarmed_since: Option<Instant>,
+}
+
+pub(crate) async fn run(recovery: Arc<Recovery>, client: Arc<Client>) {
+    let mut watch = Watch {
+        recovery,
+        client,
+        agents: FenceAgents::default(),
+        planned_at: None,
+        unarmed_since: None,
+    };
+    loop {
+        let is_calm = watch.review().await;
+        watch.recovery.failover().until(|it| !it.settings.vms.is_empty()).await;
+        sleep(if is_calm { CALM_EVERY } else { EVERY }).await;
+    }
+}
+
+/// Whether its recovery is worth a plan.
+fn is_due(view: &View) -> bool {
+    use Obstacle::{Alive, Paused, Removed};
+    !matches!(
+        view.stage,
+        None | Some(Stage::Watching(_) | Stage::Lost(Some(Paused | Alive(_) | Removed(_))))
+    )
+}
+
+impl Watch {
+    /// Returns whether no VM is lost.
+    async fn review(&mut self) -> bool {
+        let views = self.recovery.local.decider.read(|node, now| node.failover_views(now)).await;
+        let due = BTreeSet::from_iter(views.iter().filter(|it| is_due(it)).map(|it| it.vm));
+        lock(&self.recovery.losses.0).retain(|vm, _| due.contains(vm));
+        let is_new = due.iter().any(|vm| !lock(&self.recovery.losses.0).contains_key(vm));
+        if is_new
+            || !due.is_empty() && self.planned_at.is_none_or(|at| at.elapsed() >= PLANNED_EVERY)
+        {
+            self.declare_intents(&views, &due).await;
+            self.planned_at = Some(Instant::now());
+        }
+        let fencing = self.agents.review(&self.recovery.local, &self.client).await;
+        lock(&self.recovery.losses.0).values_mut().for_each(|it| it.fencing.clone_from(&fencing));
+        self.act(&views).await;
+        self.report().await;
+        due.is_empty()
+    }
+
+    async fn snapshot(&self) -> Snapshot {
+        self.recovery.local.decider.read(|node, _| Snapshot::of(node, true, Vec::new())).await
+    }
+
+    async fn declare_intents(&self, views: &[View], due: &BTreeSet<VmId>) {
+        let (seen, decider) = (self.snapshot().await, &self.recovery.local.decider);
+        let takers = takers(&seen, views.iter().filter(|it| due.contains(&it.vm)));
+        let plan = recover::plan_unattended(&self.client, decider, &seen, &takers).await;
+        for &vm in due {
+            let info = plan.as_ref().map(|all| all.iter().find(|it| it.id == vm.to_string()));
+            let refusal = match info {
+                Ok(Some(info)) if info.outcome == RecoveryOutcome::Planned && info.starts => {
+                    if info.to.as_ref() == Some(&seen.me) {
+                        // The plan rounds down.
+                        let age = info.data_age_s.map(|it| Duration::from_secs(it + 1));
+                        decider.intend_failover(vm, age).await;
+                    }
+                    None
+                }
+                Ok(info) => Some(info.map_or("it is not in the plan".into(), why_not)),
+                Err(why) => Some(why.text.clone()),
+            };
+            lock(&self.recovery.losses.0).entry(vm).or_default().refusal = refusal;
+        }
+    }
+
+    async fn act(&self, views: &[View]) {
+        let (driver, me) = (self.recovery.failover(), NodeId::of(&self.client.config().name));
+        let setup = driver.setup();
+        let name = |host: NodeId| {
+            setup.config.nodes.iter().map(|it| &it.name).find(|it| NodeId::of(it) == host)
+        };
+        let acts =
+            |it: &&View| setup.failover.settings.vms.get(&it.vm).is_some_and(|it| !it.reports_only);
+        let hosts =
+            BTreeSet::from_iter(views.iter().filter(|it| is_due(it)).flat_map(|it| &it.takers));
+        let (mut starts, mut reasons) = (BTreeSet::new(), BTreeSet::new());
+        for view in views {
+            let mut losses = lock(&self.recovery.losses.0);
+            let Some(lost) = losses.get_mut(&view.vm) else { continue };
+            let Some(Stage::Ready(evidence)) = &view.stage else {
+                (lost.ready_since, lost.unstarted, lost.is_announced) = (None, None, false);
+                continue;
+            };
+            let earlier =
+                hosts.iter().filter(|it| !evidence.contains_key(it) && name(***it) < name(me));
+            let is_turn = lost.ready_since.get_or_insert_with(Instant::now).elapsed()
+                >= TURN * earlier.count() as u32;
+            let is_rested = lost.attempted_at.is_none_or(|at| at.elapsed() >= RETRIED_AFTER);
+            if acts(&view)
+                && is_turn
+                && is_rested
+                && lost.attempts < ATTEMPTS
+                && lost.refusal.is_none()
+            {
+                lost.attempted_at = Some(Instant::now());
+                starts.insert(view.vm);
+                let reason = |(host, it): (&NodeId, &lifeboat_protocol::failover::Evidence)| {
+                    Some(format!("{} is unreachable, and {}", name(*host)?, it.text()))
+                };
+                reasons.extend(evidence.iter().filter_map(reason));
+            }
+        }
+        if starts.is_empty() {
+            return;
+        }
+        let seen = self.snapshot().await;
+        let is_lost = |it: &&View| seen.silent().any(|host| Some(NodeId::of(host)) == it.owner);
+        let takers = takers(&seen, views.iter().filter(acts).filter(is_lost));
+        let reasons = Vec::from_iter(reasons).join("; ");
+        let announce = || {
+            let mut is_new = false;
+            for (_, lost) in
+                lock(&self.recovery.losses.0).iter_mut().filter(|(vm, _)| starts.contains(vm))
+            {
+                is_new |= !std::mem::replace(&mut lost.is_announced, true);
+            }
+            if is_new {
+                driver.notify(NoticeKind::Member, None, format!("failover begins: {reasons}"));
+            }
+        };
+        let decider = &self.recovery.local.decider;
+        let begun = recover::start_unattended(
+            &self.recovery.operations,
+            &self.client,
+            decider,
+            &seen,
+            &takers,
+            announce,
+        );
+        let begun = begun.await.map_err(|(Refusal::Wrong(why) | Refusal::NotNow(why))| why.text);
+        for (vm, lost) in
+            lock(&self.recovery.losses.0).iter_mut().filter(|(vm, _)| starts.contains(vm))
+        {
+            let failures = lost.unstarted.take().map_or(0, |(count, _)| count);
+            lost.unstarted = begun.as_ref().err().map(|why| (failures + 1, why.clone()));
+            match begun.as_ref().is_ok_and(|it| it.contains(&convert::hypervisor_id(*vm))) {
+                true => (lost.attempts, lost.is_announced) = (lost.attempts + 1, false),
+                false => lost.attempted_at = Instant::now().checked_sub(RETRIED_AFTER - TURN),
+            }
+        }
+    }
+
+    /// Keeps the problems of `status` true, and logs each new state of a lost VM.
+    async fn report(&mut self) {
+        let (driver, vms) = (self.recovery.failover(), status::own_vms(&self.recovery).await);
+        let ready = |node: &Node, now| node.failover_views(now);
+        let views = self.recovery.local.decider.read(ready).await;
+        for (vm, it) in &vms {
+            let is_ready =
+                views.iter().any(|it| it.vm == *vm && matches!(it.stage, Some(Stage::Ready(_))));
+            let (name, host) = (legible::name(&it.name), it.host.as_deref().unwrap_or("its host"));
+            let event = match (&it.problem, it.report_only) {
+                (Some(why), false) if it.state == State::Blocked => {
+                    (NoticeKind::Alarm, why.about(name).into())
+                }
+                (Some(why), true) if it.state == State::Blocked => (
+                    NoticeKind::Vm,
+                    format!("report only: {name} would have waited for an operator: {}", why.text),
+                ),
+                (_, true) if is_ready => {
+                    let fenced = if it.fence_only { "fenced, " } else { "" };
+                    (
+                        NoticeKind::Vm,
+                        format!(
+                            "report only: {host} would have been {fenced}declared lost, and {name} recovered here"
+                        ),
+                    )
+                }
+                _ => continue,
+            };
+            if lock(&self.recovery.losses.0)
+                .get_mut(vm)
+                .is_some_and(|lost| lost.told.insert(it.state))
+            {
+                driver.notify(event.0, Some(*vm), event.1);
+            }
+        }
+        let first = |state: State| {
+            let mut all =
+                vms.iter().map(|(_, it)| it).filter(|it| it.state == state && !it.report_only);
+            let (first, more) = (all.next()?, all.count());
+            let more = if more > 0 { format!(" and {more} more VMs") } else { String::new() };
+            Some(first.problem.as_ref()?.about(format_args!("{}{more}", first.name)))
+        };
+        driver.show(Topic::Blocked, first(State::Blocked));
+        let unarmed = first(State::Unarmed);
+        self.unarmed_since =
+            unarmed.as_ref().map(|_| self.unarmed_since.unwrap_or_else(Instant::now));
+        // Each change of owner or of the replica's host disarms it for a moment.
+        let is_lasting = self
+            .unarmed_since
+            .is_some_and(|at| at.elapsed() >= driver.setup().failover.settings.lease);
+        driver.show(Topic::Unarmed, unarmed.filter(|_| is_lasting));
+    }
+}
+
+fn takers<'a>(seen: &Snapshot, views: impl Iterator<Item = &'a View>) -> Takers {
+    let names = |it: &View| {
+        seen.hosts
+            .iter()
+            .filter(|host| it.takers.contains(&host.id))
+            .map(|host| host.name.clone())
+            .collect()
+    };
+    views.map(|it| (convert::hypervisor_id(it.vm), names(it))).collect()
+}
+
+fn why_not(info: &RecoveryInfo) -> String {
+    let reasons = Vec::from_iter(info.reasons.iter().map(|it| it.text.as_str()));
+    if reasons.is_empty() { "it was shut off".into() } else { reasons.join("; ") }
+}
+
+fn blocked(host: &str, why: impl std::fmt::Display) -> Problem {
+    problem!(
+        FailoverBlocked,
+        "it is not recovered unattended: {why}; if {host} is off, run `lifeboat recover --from {host}`"
+    )
+}

@@ -1,0 +1,242 @@
+//! Says whether each VM's failover is armed. Only the hosts that could recover a VM know that, so all are asked.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::future::join_all;
+use lifeboat_protocol::{
+    Node, VmId,
+    failover::{Obstacle, Stage},
+    leases::OptIn,
+    time::milliseconds,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{super::Recovery, ATTEMPTS, Lost, blocked};
+use crate::{
+    api::failover::{FailoverHost, FailoverRequest, FailoverVm, Failovers, State},
+    drivers::{
+        failover::Topic,
+        hypervisor::convert,
+        lock,
+        requests::Client,
+        standby::{Request, WORK_WITHIN, ask, snapshot::Snapshot},
+    },
+    legible, problem,
+    problem::Problem,
+};
+
+const LISTED_WITHIN: Duration = Duration::from_secs(3);
+const NO_OWNER: &str = "no host has it; if it was deleted, run `lifeboat failover disable` for it";
+
+/// The response to [`Request::Failover`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct Report {
+    host: FailoverHost,
+    vms: Vec<FailoverVm>,
+}
+
+fn unarmed(why: impl std::fmt::Display) -> (State, Option<Problem>) {
+    (State::Unarmed, Some(problem!(FailoverUnarmed, "its failover is not armed: {why}")))
+}
+
+fn describe(node: &Node, vm: VmId, choice: &OptIn) -> FailoverVm {
+    let view = node.owner_view(vm);
+    let host = view.as_ref().and_then(|it| Some(it.owners.first()?.0.clone()));
+    let (state, problem) = match node.failover_settings().is_paused {
+        true => (State::Paused, None),
+        false if host.is_none() => unarmed(NO_OWNER),
+        false => unarmed(
+            "no reachable host could recover it; check its replica with `lifeboat replicas`",
+        ),
+    };
+    FailoverVm {
+        id: vm.to_string(),
+        name: view.as_ref().map_or_else(|| vm.to_string(), |it| it.name.clone()),
+        host,
+        to: None,
+        max_data_loss_s: choice.max_data_loss.as_secs(),
+        fence_only: !choice.uses_leases,
+        report_only: choice.reports_only,
+        state,
+        problem,
+    }
+}
+
+/// `age_ms`: that of the replica here, if there is one. An error says why that is unknown.
+fn judge(
+    vm: &FailoverVm,
+    stage: Stage,
+    lost: Option<&Lost>,
+    age_ms: Result<Option<Option<u64>>, &str>,
+) -> (State, Option<Problem>) {
+    let waits = |why: &dyn std::fmt::Display| {
+        (State::Blocked, Some(blocked(vm.host.as_deref().unwrap_or_default(), why)))
+    };
+    let works = |why: Option<String>| (State::Recovering, why.map(Problem::other));
+    let (refusal, fencing) =
+        lost.map(|it| (it.refusal.as_ref(), it.fencing.as_ref())).unwrap_or_default();
+    match (stage, age_ms) {
+        (Stage::Watching(Some(Obstacle::Paused)) | Stage::Lost(Some(Obstacle::Paused)), _) => {
+            (State::Paused, None)
+        }
+        _ if vm.host.is_none() => unarmed(NO_OWNER),
+        (Stage::Watching(Some(why)) | Stage::Lost(Some(why @ Obstacle::Alive(_))), _) => {
+            unarmed(why)
+        }
+        (Stage::Watching(None), Err(why)) => {
+            unarmed(format_args!("its replica cannot be checked: {why}"))
+        }
+        (Stage::Watching(None), Ok(Some(None))) => {
+            unarmed("its replica has no recovery point yet; wait for the first copy")
+        }
+        (Stage::Watching(None), Ok(Some(Some(age_ms)))) if age_ms / 1000 > vm.max_data_loss_s => {
+            unarmed(format_args!(
+                "its replica is {} s old, which is over its limit; see `lifeboat replicas`",
+                age_ms / 1000
+            ))
+        }
+        (Stage::Watching(None), _) if vm.report_only => (State::Reporting, None),
+        (Stage::Watching(None), _) => (State::Armed, None),
+        _ if let Some(why) = refusal => waits(why),
+        // A single failure may only mean that another host was faster.
+        _ if let Some((2.., why)) = lost.and_then(|it| it.unstarted.as_ref()) => waits(why),
+        _ if lost.is_some_and(|it| it.attempts >= ATTEMPTS) => {
+            waits(&"its recovery has failed several times")
+        }
+        (Stage::Lost(Some(why @ Obstacle::Waiting(_))), _) => works(Some(why.to_string())),
+        (Stage::Lost(Some(why)), _) if let Some(Err(failure)) = fencing => {
+            waits(&format_args!("{why}; {failure}"))
+        }
+        (Stage::Lost(Some(_)), _) if fencing.is_some() => works(None),
+        (Stage::Lost(Some(why)), _) => waits(&why),
+        _ => works(None),
+    }
+}
+
+/// The VMs that this host could recover, and those of its own that no host could.
+pub(super) async fn own_vms(recovery: &Recovery) -> Vec<(VmId, FailoverVm)> {
+    let list = |node: &Node, now| {
+        let views = node.failover_views(now).into_iter();
+        let own = views
+            .filter(|it| it.stage.is_some() || it.takers.is_empty() && it.owner == Some(node.id()));
+        Vec::from_iter(own.map(|it| {
+            let mut vm = describe(node, it.vm, &node.failover_settings().vms[&it.vm]);
+            vm.to = it.stage.as_ref().map(|_| node.directory().name(node.id()));
+            (it.vm, vm, it.stage, node.loss_after_shutdown(it.vm))
+        }))
+    };
+    let all = recovery.local.decider.read(list).await;
+    let replicas =
+        if all.is_empty() { Ok(Vec::new()) } else { recovery.local.driver().replicas().await };
+    let blockers = BTreeMap::from_iter(replicas.iter().flatten().filter_map(|replica| {
+        let blocker = replica.findings.iter().find(|it| it.blocks)?;
+        Some((convert::vm_id(replica.vm), legible::name(&blocker.to_string())))
+    }));
+    let ages = replicas.map_err(|why| why.to_string()).map(|all| {
+        BTreeMap::from_iter(all.into_iter().map(|it| (convert::vm_id(it.vm), it.age_ms)))
+    });
+    let losses = lock(&recovery.losses.0);
+    let judged = all.into_iter().map(|(id, mut vm, stage, loss)| {
+        if let Some(stage) = stage {
+            let lacks = |age_ms: &Option<u64>| age_ms.map(|it| loss.map_or(it, milliseconds));
+            let age_ms = ages.as_ref().map(|it| it.get(&id).map(lacks)).map_err(String::as_str);
+            (vm.state, vm.problem) = judge(&vm, stage, losses.get(&id), age_ms);
+            if let Some(why) = blockers.get(&id).filter(|_| vm.state == State::Armed) {
+                (vm.state, vm.problem) = unarmed(why);
+            }
+        }
+        (id, vm)
+    });
+    judged.collect()
+}
+
+impl Recovery {
+    pub(crate) async fn failover_report(&self, tests_agents: bool) -> impl Serialize {
+        own_report(self, tests_agents).await
+    }
+}
+
+async fn own_report(recovery: &Recovery, tests_agents: bool) -> Report {
+    let (driver, setup) = (recovery.failover(), recovery.failover().setup());
+    let (name, site) = (setup.config.name.clone(), setup.config.own_node().site.clone());
+    if tests_agents {
+        driver.test_agents(&recovery.local.reachable()).await;
+    }
+    let mut problems = driver.problems();
+    let works = |host: &&String| !problems.contains_key(&Topic::Agent((*host).clone()));
+    let fences = setup.failover.fences.keys().filter(works).cloned().collect();
+    problems.retain(|topic, _| !matches!(topic, Topic::Unarmed | Topic::Blocked | Topic::Guard));
+    let (mut problems, obstacle) = (Vec::from_iter(problems.into_values()), driver.obstacle());
+    let unavailable = obstacle.as_ref().filter(|_| setup.failover.arbiter.is_some());
+    problems.extend(
+        unavailable.map(|why| problem!(WatchdogUnavailable, "{name} cannot hold leases: {why}")),
+    );
+    let leased = |node: &Node, _| {
+        Vec::from_iter(node.lease_report().promises.iter().map(|it| it.vm.to_string()))
+    };
+    let mut leased_vms = recovery.local.decider.read(leased).await;
+    leased_vms.dedup();
+    let watchdog = obstacle.is_none().then(|| setup.failover.watchdog.to_string());
+    let host = FailoverHost { name, site, watchdog, leased_vms, fences, problems };
+    Report { host, vms: own_vms(recovery).await.into_iter().map(|(_, it)| it).collect() }
+}
+
+pub(crate) async fn answer(
+    recovery: &Recovery,
+    client: &Client,
+    seen: &Snapshot,
+    FailoverRequest::Failover { tests_agents, always }: FailoverRequest,
+) -> Failovers {
+    let failover = recovery.failover().setup().failover;
+    let list = |node: &Node, _| {
+        Vec::from_iter(node.failover_settings().vms.iter().map(|(vm, it)| describe(node, *vm, it)))
+    };
+    let mut all = Failovers {
+        arbiter: failover.arbiter.map(|it| it.address.to_string()),
+        paused: failover.settings.is_paused,
+        lease_s: failover.settings.lease.as_secs(),
+        vms: recovery.local.decider.read(list).await,
+        ..Failovers::default()
+    };
+    if all.vms.is_empty() && !always && !tests_agents {
+        return all;
+    }
+    let within = if tests_agents { WORK_WITHIN } else { LISTED_WITHIN };
+    let reports = seen
+        .reachable()
+        .map(|it| ask::<Report>(client, &it.name, Request::Failover { tests_agents }, within));
+    let (hosts, vms): (Vec<_>, Vec<_>) =
+        join_all(reports).await.into_iter().flatten().map(|it| (it.host, it.vms)).unzip();
+    let names = seen.hosts.iter().map(|it| it.name.clone());
+    all.unreachable = names.filter(|name| hosts.iter().all(|it| it.name != *name)).collect();
+    let site_of = |host: &Option<String>| Some(&seen.host(host.as_ref()?)?.site);
+    let rank = |it: &FailoverVm| (it.state, site_of(&it.to) == site_of(&it.host));
+    let mut best = BTreeMap::<String, FailoverVm>::new();
+    for vm in vms.into_iter().flatten() {
+        if best.get(&vm.id).is_none_or(|it| rank(&vm) < rank(it)) {
+            best.insert(vm.id.clone(), vm);
+        }
+    }
+    for vm in &mut all.vms {
+        // A host that has yet to learn of a change reports on the earlier choice.
+        let is_current =
+            |it: &FailoverVm| (it.fence_only, it.report_only) == (vm.fence_only, vm.report_only);
+        if let Some(it) = best.remove(&vm.id).filter(|it| !all.paused && is_current(it)) {
+            (vm.state, vm.problem, vm.to) = (it.state, it.problem, it.to);
+        }
+        let site = site_of(&vm.host);
+        let can_fence = |it: &FailoverHost| {
+            Some(&it.site) == site && vm.host.iter().any(|host| it.fences.contains(host))
+        };
+        if vm.fence_only
+            && matches!(vm.state, State::Armed | State::Reporting)
+            && !hosts.iter().any(can_fence)
+        {
+            (vm.state, vm.problem) = unarmed(
+                "no host of its site has a working fence agent for its host; check the [[fence]] entries with `lifeboat doctor`",
+            );
+        }
+    }
+    all.vms.sort_by(|one, other| one.name.cmp(&other.name));
+    Failovers { hosts, ..all }
+}
