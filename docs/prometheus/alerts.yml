@@ -105,14 +105,10 @@ groups:
         annotations:
           summary: "VMs of site {{ $labels.site }} without a replica: {{ $value }}. Run `lifeboat doctor`."
 
-      # The survival metrics are absent during an evacuation, so these two rules also use the problem codes.
+      # The survival metrics are absent during an evacuation, so these two rules use the problem codes.
+      # The daemon leaves out what passes by itself, so this one does not wait.
       - alert: LifeboatFailoverUnarmed
-        expr: >
-          max by (job) (
-            lifeboat_survival_failover_vms{state="unarmed"}
-            or lifeboat_daemon_problems{code="failover-unarmed"}
-          ) > 0
-        for: 10m
+        expr: max by (job) (lifeboat_daemon_problems{code="failover-unarmed"}) > 0
         labels: { severity: warning }
         annotations:
           summary: "A VM that has opted in to failover would not be recovered unattended. Run `lifeboat failover`."

@@ -12,6 +12,7 @@ from pathlib import Path
 from z3 import Not
 
 import arbiter
+import lapses
 import leases
 from invariants import INVARIANTS, formula
 from logic import ACTIONS, State
@@ -75,8 +76,8 @@ def check_mutations(rules: list[str]) -> list[str]:
 
 
 def check_failover(_: list[str]) -> list[str]:
-    """The models of leases and of the arbiter hold, with their scenarios and mutations."""
-    models = [leases.MODEL, arbiter.MODEL]
+    """The models of leases, the arbiter and lapses hold, with their scenarios and mutations."""
+    models = [leases.MODEL, arbiter.MODEL, lapses.MODEL]
     print(f"{len(models)} failover models, {sum(len(it.mutations) for it in models)} mutations")
     return [failure for model in models for failure in model.failures()]
 

@@ -10,7 +10,7 @@ use core::{ops::Deref, time::Duration};
 use super::{Failover, State, evidence::Intent};
 use crate::{
     ids::{NodeId, VmId},
-    leases::{OptIn, Promise},
+    leases::{HOLD, OptIn, Promise},
     permits::Roles,
     time::Instant,
 };
@@ -26,12 +26,28 @@ pub struct View {
     pub takers: BTreeSet<NodeId>,
     /// `None` unless this host is one of those.
     pub stage: Option<Stage>,
+    /// The hosts that its plan must take for lost, besides those that are unreachable.
+    pub assumed_lost: BTreeSet<NodeId>,
+    /// Whether it is unarmed until an unreachable host returns.
+    pub awaits_host: bool,
+}
+
+/// The result of planning a VM's recovery.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Plan {
+    /// This host would boot it, from data of this age. `None` on shared storage.
+    Here(Option<Duration>),
+    /// The host of this name would.
+    Elsewhere(String),
+    /// No host would, for this reason.
+    Refused(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Stage {
-    /// Its owner is reachable, or may be again in a moment. With what would prevent a failover.
+    /// Its owner is alive, or may be. With what would prevent a failover if it were lost now.
     Watching(Option<Obstacle>),
     /// Its owner is unreachable. Plan its recovery, and declare the intent if this host is the target.
     Lost(Option<Obstacle>),
@@ -66,6 +82,19 @@ pub enum Obstacle {
     /// The arbiter knows of a takeover that this host has missed.
     Missed,
     Removed(String),
+    NotPlanned,
+    /// See [`Plan`].
+    Refused(String),
+    Elsewhere(String),
+    /// With the arbiter's reason.
+    ArbiterRefuses(String),
+    /// These two are about the recovering host.
+    NotReady(String),
+    NoLease(String),
+    /// No fence agent could confirm that this host is off.
+    NoAgent(String),
+    /// Another host still reaches this one.
+    Reached(String),
 }
 
 /// An opted-in VM that this host could recover.
@@ -82,8 +111,29 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
 
     pub(crate) fn view(&self, now: Instant, vm: VmId) -> View {
         let (owner, takers) = self.permits.roles(vm).map(|it| (it.owner, it.takers)).unzip();
-        let stage = self.case(vm).map(|case| self.stage(now, &case));
-        View { vm, owner, takers: takers.unwrap_or_default(), stage }
+        let case = self.case(vm);
+        let stage = case.as_ref().map(|case| self.stage(now, case));
+        let assumed_lost = case.map(|case| self.assumed_lost(&case)).unwrap_or_default();
+        let takers = takers.unwrap_or_default();
+        let awaits_host = match &stage {
+            Some(Stage::Watching(Some(Obstacle::Alive(_)))) => true,
+            Some(Stage::Watching(Some(Obstacle::NoPromise(name) | Obstacle::NoAgent(name)))) => {
+                self.is_lost(now, NodeId::of(name))
+            }
+            Some(_) => false,
+            None => !takers.is_empty() && takers.iter().all(|it| self.is_lost(now, *it)),
+        };
+        View { vm, owner, takers, stage, assumed_lost, awaits_host }
+    }
+
+    /// Leases cover the loss of a site, unless this host is a part of it.
+    fn assumed_lost(&self, case: &Case) -> BTreeSet<NodeId> {
+        let (owner, site_of) = (case.roles.owner, |host| self.local.directory.site_of(host));
+        let site = site_of(owner).filter(|it| case.choice.uses_leases && *it != self.local.site);
+        self.permits
+            .others()
+            .filter(|it| *it == owner || site.is_some() && site_of(*it) == site)
+            .collect()
     }
 
     pub(super) fn case(&self, vm: VmId) -> Option<Case> {
@@ -113,6 +163,9 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
     /// The arbiter, if it has answered lately.
     fn arbiter(&self, now: Instant) -> Result<NodeId, Obstacle> {
         let arbiter = self.settings().arbiter.ok_or(Obstacle::NoArbiter)?;
+        if let Some(why) = &self.state.refusal {
+            return Err(Obstacle::ArbiterRefuses(why.clone()));
+        }
         let answered_at = self.state.answered_at(arbiter);
         let is_heard = answered_at.is_some_and(|at| now.since(at) < self.settings().lease);
         is_heard.then_some(arbiter).ok_or(Obstacle::ArbiterSilent)
@@ -139,38 +192,146 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
             true => self.state.finding(promise.arbiter, host).is_some(),
             false => self.state.has_promise(host, &promise),
         };
-        is_known.then_some(promise.arbiter).ok_or_else(|| Obstacle::NoPromise(name()))
-    }
-
-    fn stage(&self, now: Instant, case: &Case) -> Stage {
-        let is_lost = self.is_lost(now, case.roles.owner);
-        let removed = case.roles.removed.map(|it| self.permits.host_name(case.vm, it));
-        let paused = self.settings().is_paused.then_some(Obstacle::Paused);
-        let obstacle = paused.or(removed.map(Obstacle::Removed));
-        if !is_lost {
-            let mut hosts = self.permits.others().filter(|_| case.choice.uses_leases);
-            let unarmed = || hosts.find_map(|host| self.arbiter_for(now, case, host).err());
-            return Stage::Watching(obstacle.or_else(unarmed));
-        }
-        let alive = self.silent(now).find(|host| self.renews(now, *host));
-        let obstacle = obstacle.or(alive.map(|it| Obstacle::Alive(self.local.directory.name(it))));
-        match (obstacle, self.state.intent(now, case.vm)) {
-            (None, Some(intent)) => {
-                self.decide(now, case, intent).map_or_else(|it| Stage::Lost(Some(it)), Stage::Ready)
-            }
-            (obstacle, _) => Stage::Lost(obstacle),
+        match (is_known, self.state.lacks_lease()) {
+            (_, true) => Err(Obstacle::NoLease(self.local.directory.name(self.local.me))),
+            (false, _) => Err(Obstacle::NoPromise(name())),
+            (true, _) => Ok(promise.arbiter),
         }
     }
 
-    /// Whether failover is working on the VM, and only lacks evidence or has it.
-    pub(super) fn is_pursued(&self, now: Instant, case: &Case) -> bool {
-        use Obstacle::{Alive, DataTooOld, Paused, Removed};
-        !case.choice.reports_only
-            && !matches!(
-                self.stage(now, case),
-                Stage::Watching(_)
-                    | Stage::Lost(None | Some(Paused | Removed(_) | Alive(_) | DataTooOld(_)))
-            )
+    pub(super) fn stage(&self, now: Instant, case: &Case) -> Stage {
+        let owner = case.roles.owner;
+        if !self.is_lost(now, owner) || self.renews(now, owner) {
+            let result = self.could_recover(now, case);
+            return Stage::Watching(
+                result.and_then(|()| self.could_excuse(now, case, owner)).err(),
+            );
+        }
+        let decided = self.check_hosts(now, case).and_then(|()| {
+            let intent = self.state.intent(now, case.vm);
+            let Some(intent) = intent else { return self.plan(now, case).map(|_| None) };
+            self.check_data(now, case, intent)?;
+            self.all_evidence(now, case).map(Some)
+        });
+        match decided {
+            Ok(Some(evidence)) => Stage::Ready(evidence),
+            Ok(None) | Err(Obstacle::NotPlanned) => Stage::Lost(None),
+            Err(obstacle) => Stage::Lost(Some(obstacle)),
+        }
+    }
+
+    /// The decision with the owner assumed lost, apart from the evidence for the owner itself.
+    pub(super) fn could_recover(&self, now: Instant, case: &Case) -> Result<(), Obstacle> {
+        self.check_hosts(now, case)?;
+        let plan = self.plan(now, case);
+        if let Err(obstacle @ Obstacle::Elsewhere(_)) = plan {
+            return Err(obstacle);
+        }
+        if case.choice.uses_leases {
+            self.arbiter(now)?;
+        }
+        // With leases, any host may be lost together with the owner.
+        let is_needed = |host: &NodeId| {
+            *host != case.roles.owner
+                && (case.choice.uses_leases || !self.permits.is_up(now, *host))
+        };
+        self.permits
+            .others()
+            .filter(is_needed)
+            .try_for_each(|it| self.could_excuse(now, case, it))?;
+        self.check_data(now, case, plan?)
+    }
+
+    /// Whether there would be [evidence](Self::evidence) for a host, once it and the owner are lost.
+    pub(super) fn could_excuse(
+        &self,
+        now: Instant,
+        case: &Case,
+        host: NodeId,
+    ) -> Result<(), Obstacle> {
+        if case.choice.uses_leases {
+            return self.arbiter_for(now, case, host).map(drop);
+        }
+        let agents = self.state.fence_agents.get(&host);
+        let can_fence =
+            |it: NodeId| it != case.roles.owner && agents.is_some_and(|by| by.contains(&it));
+        match self.neighbours(now, host).any(can_fence) {
+            true => Ok(()),
+            false => Err(Obstacle::NoAgent(self.local.directory.name(host))),
+        }
+    }
+
+    fn plan(&self, now: Instant, case: &Case) -> Result<Intent, Obstacle> {
+        match self.state.plan(now, case.vm).ok_or(Obstacle::NotPlanned)? {
+            (at, Plan::Here(data_age)) => Ok(Intent::new(*at, *data_age)),
+            (_, Plan::Elsewhere(host)) => Err(Obstacle::Elsewhere(host.clone())),
+            (_, Plan::Refused(why)) => Err(Obstacle::Refused(why.clone())),
+        }
+    }
+
+    /// What the settings and the state of the hosts forbid.
+    fn check_hosts(&self, now: Instant, case: &Case) -> Result<(), Obstacle> {
+        let (owner, name) = (case.roles.owner, |host| self.local.directory.name(host));
+        // The last renewal of a host that has lost power can be a little later than its last message, or the owner's.
+        let owner_lost_at = self.renewed_at(owner).filter(|_| !self.renews(now, owner));
+        // It gets the time to renew its lease, which the hold for that takeover has prevented.
+        let is_reached = |host: &NodeId| {
+            let at = self.state.reached.get(host);
+            at.is_some_and(|at| now.since(*at) < HOLD + self.settings().lease)
+        };
+        let is_alive = |host: &NodeId| {
+            let lost_at = self.permits.heard_at(now, *host).max(owner_lost_at.unwrap_or_default());
+            *host != owner
+                && self.renews(now, *host)
+                && self.renewed_at(*host) > Some(lost_at + self.settings().lease / 3)
+        };
+        let obstacle = if self.settings().is_paused {
+            Some(Obstacle::Paused)
+        } else if let Some(host) = case.roles.removed {
+            Some(Obstacle::Removed(self.permits.host_name(case.vm, host)))
+        } else if !self.permits.can_take_over() {
+            Some(Obstacle::NotReady(name(self.local.me)))
+        } else {
+            let reached =
+                || self.silent(now).find(is_reached).map(|it| Obstacle::Reached(name(it)));
+            self.silent(now).find(is_alive).map(|it| Obstacle::Alive(name(it))).or_else(reached)
+        };
+        obstacle.map_or(Ok(()), Err)
+    }
+
+    /// Whether the data here is recent enough.
+    fn check_data(&self, now: Instant, case: &Case, intent: Intent) -> Result<(), Obstacle> {
+        // Any of them may have got the VM unseen.
+        let hosts = self.silent(now).chain([case.roles.owner]);
+        let lost_at = hosts.map(|host| self.lost_at(now, case, host)).max();
+        let loss = lost_at.and_then(|it| intent.loss(it));
+        let loss = loss.map(|it| self.loss_after_shutdown(case.vm).unwrap_or(it));
+        match loss.filter(|it| *it > case.choice.max_data_loss) {
+            Some(loss) => Err(Obstacle::DataTooOld(loss)),
+            None if self.state.has_rival(case.vm, case.roles.epoch + 1) => Err(Obstacle::Missed),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails with [`Obstacle::Waiting`] only if waiting is enough.
+    fn all_evidence(
+        &self,
+        now: Instant,
+        case: &Case,
+    ) -> Result<BTreeMap<NodeId, Evidence>, Obstacle> {
+        let all = Vec::from_iter(self.silent(now).map(|it| (it, self.evidence(now, case, it))));
+        let obstacles = all.iter().filter_map(|(_, it)| it.as_ref().err());
+        match obstacles.min_by_key(|it| matches!(it, Obstacle::Waiting(_))) {
+            Some(obstacle) => Err(obstacle.clone()),
+            None => all.into_iter().map(|(host, it)| Ok((host, it?))).collect(),
+        }
+    }
+
+    /// Whether both grantors have a host's promise, and the arbiter has seen its lease end.
+    pub(super) fn has_expired(&self, now: Instant, case: &Case, host: NodeId) -> bool {
+        let finding =
+            self.arbiter_for(now, case, host).ok().and_then(|it| self.state.finding(it, host));
+        finding.is_some_and(|(it, _)| it.has_expired)
     }
 
     /// Why a silent host is not busy with the VM now.
@@ -181,6 +342,9 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
         host: NodeId,
     ) -> Result<Evidence, Obstacle> {
         let waiting = || Obstacle::Waiting(self.local.directory.name(host));
+        if self.renews(now, host) {
+            return Err(waiting());
+        }
         let would_fence = case.choice.reports_only && !case.choice.uses_leases;
         if self.state.is_off(now, host, self.permits.heard_at(now, host))
             || would_fence && self.is_lost(now, host) && self.neighbours(now, host).next().is_some()
@@ -189,7 +353,7 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
         }
         let arbiter = self.arbiter_for(now, case, host)?;
         let has_ended = match case.choice.reports_only {
-            true => self.state.finding(arbiter, host).is_some_and(|(it, _)| it.has_expired),
+            true => self.has_expired(now, case, host),
             false => {
                 self.state.is_out_of_leases(now, arbiter, host)
                     && self.state.is_claim_accepted(case.vm, case.roles.epoch + 1) == Some(true)
@@ -205,25 +369,6 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
         let fenced = off_since.unwrap_or(now).before(self.settings().lease);
         let leased = self.arbiter_for(now, case, host).ok().and_then(|_| self.renewed_at(host));
         heard_at.max(leased.unwrap_or(fenced))
-    }
-
-    fn decide(
-        &self,
-        now: Instant,
-        case: &Case,
-        intent: Intent,
-    ) -> Result<BTreeMap<NodeId, Evidence>, Obstacle> {
-        // Any of them may have got the VM unseen.
-        let lost_at = self.silent(now).map(|host| self.lost_at(now, case, host)).max();
-        let loss = lost_at.and_then(|it| intent.loss(it));
-        let loss = loss.map(|it| self.loss_after_shutdown(case.vm).unwrap_or(it));
-        if let Some(loss) = loss.filter(|it| *it > case.choice.max_data_loss) {
-            return Err(Obstacle::DataTooOld(loss));
-        }
-        if self.state.is_claim_accepted(case.vm, case.roles.epoch + 1) == Some(false) {
-            return Err(Obstacle::Missed);
-        }
-        self.silent(now).map(|host| Ok((host, self.evidence(now, case, host)?))).collect()
     }
 
     /// For each VM that may be recovered now, the hosts that are not busy with it.

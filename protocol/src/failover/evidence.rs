@@ -1,9 +1,12 @@
 //! What this host has learnt from its own grants, from the arbiter and from fence agents.
 
-use alloc::collections::BTreeMap;
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+};
 use core::time::Duration;
 
-use super::Shutdown;
+use super::{Plan, Shutdown};
 use crate::{
     ids::{NodeId, VmId},
     leases::{Finding, Grantor, HOLD, HostFinding, Inquiry, Promise, surely},
@@ -12,7 +15,7 @@ use crate::{
 
 /// No host that was off gets as far as a poll in less time.
 const STAYS_OFF_FOR: Duration = Duration::from_secs(10);
-/// How long an intent stands without being repeated.
+/// How long a plan or an intent stands without being repeated.
 const INTENT_LIFE: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy, Hash)]
@@ -23,6 +26,10 @@ pub(super) struct Intent {
 }
 
 impl Intent {
+    pub(super) fn new(at: Instant, data_age: Option<Duration>) -> Self {
+        Self { data_age, at }
+    }
+
     /// How much data is missing if the VM has run until then. That time may come from the arbiter's clock.
     pub(super) fn loss(self, lost_at: Instant) -> Option<Duration> {
         self.data_age.map(|age| (lost_at + surely(age)).since(self.at))
@@ -47,7 +54,16 @@ struct Fenced {
 pub(crate) struct State {
     pub(crate) grantor: Grantor,
     pub(crate) shutdowns: BTreeMap<NodeId, Shutdown>,
+    /// For each host that a fence agent could confirm as off, the hosts that have such an agent.
+    pub(crate) fence_agents: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    /// The VMs that this host could not recover, each with its owner and the time since when.
+    pub(super) hindered: BTreeMap<VmId, (NodeId, Instant)>,
+    /// When another host last objected to a takeover, because it reaches this one.
+    pub(super) reached: BTreeMap<NodeId, Instant>,
+    plans: BTreeMap<VmId, (Instant, Plan)>,
     intents: BTreeMap<VmId, Intent>,
+    /// Why the arbiter has refused the last inquiry.
+    pub(crate) refusal: Option<String>,
     asked: Option<Asked>,
     /// With the time of the answer.
     answered: Option<(Asked, Instant, Finding)>,
@@ -58,6 +74,14 @@ impl State {
     pub(crate) fn intend(&mut self, now: Instant, vm: VmId, data_age: Option<Duration>) {
         self.intents.retain(|_, it| now.since(it.at) < INTENT_LIFE);
         self.intents.insert(vm, Intent { data_age, at: now });
+    }
+
+    pub(crate) fn set_plans(&mut self, now: Instant, plans: BTreeMap<VmId, Plan>) {
+        self.plans = plans.into_iter().map(|(vm, plan)| (vm, (now, plan))).collect();
+    }
+
+    pub(super) fn plan(&self, now: Instant, vm: VmId) -> Option<&(Instant, Plan)> {
+        self.plans.get(&vm).filter(|(at, _)| now.since(*at) < INTENT_LIFE)
     }
 
     pub(super) fn intent(&self, now: Instant, vm: VmId) -> Option<Intent> {
@@ -80,7 +104,7 @@ impl State {
     pub(crate) fn note_finding(&mut self, now: Instant, from: NodeId, finding: Finding) {
         let is_awaited = |it: &&Asked| (it.arbiter, it.inquiry.number) == (from, finding.number);
         if let Some(asked) = self.asked.as_ref().filter(is_awaited) {
-            self.answered = Some((asked.clone(), now, finding));
+            (self.answered, self.refusal) = (Some((asked.clone(), now, finding)), None);
         }
     }
 
@@ -110,6 +134,17 @@ impl State {
         self.answered.iter().any(|(it, ..)| now.since(it.at) < HOLD)
             && self.finding(arbiter, host).is_some_and(|(it, _)| it.is_held)
             && self.grantor.tenant(host).is_some_and(|it| it.has_expired(now))
+    }
+
+    /// Whether the arbiter would refuse this host a hold.
+    pub(super) fn lacks_lease(&self) -> bool {
+        self.answered.iter().any(|(.., it)| it.lacks_lease)
+    }
+
+    /// Whether the arbiter has refused this claim, or would.
+    pub(super) fn has_rival(&self, vm: VmId, epoch: u64) -> bool {
+        self.is_claim_accepted(vm, epoch) == Some(false)
+            || self.answered.iter().any(|(.., it)| it.rivals.epochs.get(&vm) >= Some(&epoch))
     }
 
     /// Whether the arbiter has accepted this claim, if it has answered it.

@@ -6,28 +6,51 @@ use alloc::{
 };
 use core::{ops::Deref, time::Duration};
 
-use super::{Evidence, Failover, State};
+use super::{Evidence, Failover, Obstacle, Stage, State};
 use crate::{
     ids::NodeId,
     leases::{Claims, GONE_AFTER, Inquiry, Promise, Wishes},
     time::Instant,
 };
 
-/// The time between two inquiries while the owner of a VM is unreachable.
+/// The time between two inquiries while the owner of a VM is unreachable, or the arbiter relays a poll.
 const URGENT_EVERY: Duration = Duration::from_secs(1);
+
+/// Whether a failover has all that it needs, or could get the rest from fence agents.
+fn lacks_only_evidence(stage: &Stage) -> bool {
+    use Obstacle::{
+        ArbiterRefuses, ArbiterSilent, NoArbiter, NoEvidence, NoLease, NoPromise, Waiting,
+    };
+    matches!(
+        stage,
+        Stage::Ready(_)
+            | Stage::Lost(Some(
+                Waiting(_)
+                    | NoEvidence(_)
+                    | NoPromise(_)
+                    | NoLease(_)
+                    | NoArbiter
+                    | ArbiterSilent
+                    | ArbiterRefuses(_)
+            ))
+    )
+}
 
 impl<S: Deref<Target = State>> Failover<'_, S> {
     pub(crate) fn wishes(&self, now: Instant) -> Wishes {
         let (settings, me) = (self.settings(), self.local.me);
-        let (lease, arbiter, seen) =
-            (settings.lease, settings.arbiter, self.permits.settled_lapses());
-        let mut wishes = Wishes { lease, arbiter, seen, ..Wishes::default() };
+        let (lease, arbiter, lapses) =
+            (settings.lease, settings.arbiter, self.permits.settled_lapses().into_iter());
+        let (outlasted, seen) = lapses.partition(|(vm, _)| self.permits.is_suspended(*vm));
+        let mut wishes = Wishes { lease, arbiter, seen, outlasted, ..Wishes::default() };
         for vm in BTreeSet::from_iter(self.leases.report().promises.iter().map(|it| it.vm)) {
             wishes.waived.extend(self.permits.waived(now, vm).into_iter().map(|host| (vm, host)));
         }
         let leased = settings.vms.iter().filter(|(_, it)| it.uses_leases && arbiter.is_some());
         for (&vm, choice) in leased.filter(|_| !self.permits.is_removed()) {
-            let takers = self.permits.roles(vm).into_iter().flat_map(|it| it.takers);
+            let roles = self.permits.roles(vm);
+            wishes.owned.extend(roles.as_ref().filter(|it| it.owner == me).map(|_| vm));
+            let takers = roles.into_iter().flat_map(|it| it.takers);
             let arbiter = settings.arbiter_of(vm).filter(|_| self.permits.is_held_after_boot(vm));
             for taker in takers.filter(|it| *it != me && !wishes.waived.contains(&(vm, *it))) {
                 wishes.takers.insert(taker);
@@ -72,10 +95,16 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
                 && self.neighbours(now, *host).next().is_some()
         };
         let mut all = BTreeSet::new();
-        for case in self.cases().filter(|it| self.is_pursued(now, it)) {
+        let may_act = !self.silent(now).any(|host| self.renews(now, host));
+        for case in self.cases().filter(|it| may_act && !it.choice.reports_only) {
+            if !lacks_only_evidence(&self.stage(now, &case)) {
+                continue;
+            }
             let evidence = |host: &NodeId| self.evidence(now, &case, *host).ok();
-            let hosts = self.silent(now).filter(|it| evidence(it) != Some(Evidence::LeaseEnded));
-            let hosts = Vec::from_iter(hosts);
+            let needs_agent = |host: &NodeId| {
+                !self.has_expired(now, &case, *host) || evidence(host) == Some(Evidence::PoweredOff)
+            };
+            let hosts = Vec::from_iter(self.silent(now).filter(needs_agent));
             // The owner may still run the VM, so it comes last.
             let is_last = hosts.iter().all(|it| *it == case.roles.owner || evidence(it).is_some());
             if hosts.iter().all(is_due) {
@@ -99,22 +128,37 @@ impl Failover<'_, &mut State> {
     /// The inquiry that is due, with its arbiter. It replaces any that has no answer yet.
     pub(crate) fn take_inquiry(&mut self, now: Instant) -> Option<(NodeId, Inquiry)> {
         let arbiter = self.settings().arbiter?;
+        self.review_hindered(now);
+        self.state.reached.extend(Vec::from_iter(self.permits.reached().map(|host| (host, now))));
         let taken =
             self.settings().vms.keys().filter_map(|vm| Some((*vm, self.permits.epoch_taken(*vm)?)));
-        let mut inquiry =
-            Inquiry { claims: Claims { epochs: taken.collect() }, ..Inquiry::default() };
-        let mut is_urgent = false;
+        let mut inquiry = Inquiry {
+            claims: Claims { epochs: taken.collect() },
+            released: Some(self.released(now)),
+            messages: self.permits.relayed(now),
+            ..Inquiry::default()
+        };
+        let (mut is_urgent, mut is_calm) =
+            (!inquiry.messages.is_empty(), self.silent(now).next().is_none());
         for case in self.cases().filter(|it| it.choice.uses_leases) {
             inquiry.vms.insert(case.vm);
             is_urgent |= !self.permits.is_up(now, case.roles.owner);
-            if self.is_pursued(now, &case) {
-                inquiry.claims.epochs.insert(case.vm, case.roles.epoch + 1);
-                inquiry.hold.extend(self.silent(now));
+            let (stage, epoch) = (self.stage(now, &case), case.roles.epoch + 1);
+            is_calm &= matches!(stage, Stage::Watching(None | Some(Obstacle::Elsewhere(_))));
+            // A hold keeps the VM from its owner, so only a failover that will succeed asks for one.
+            let holds = matches!(stage, Stage::Ready(_) | Stage::Lost(Some(Obstacle::Waiting(_))));
+            // The refusal of a claim lasts only while the claim is repeated.
+            let is_refused = self.state.is_claim_accepted(case.vm, epoch) == Some(false);
+            if !case.choice.reports_only && (holds || is_refused && matches!(stage, Stage::Lost(_)))
+            {
+                inquiry.claims.epochs.insert(case.vm, epoch);
+                inquiry.hold.extend(self.silent(now).filter(|_| holds));
             }
         }
         let last = self.state.last_inquiry().filter(|(to, ..)| *to == arbiter);
         inquiry.number = self.state.last_inquiry().map(|it| it.2.number).unwrap_or_default();
-        let every = if is_urgent { URGENT_EVERY } else { self.settings().lease / 3 };
+        let calm = self.settings().lease / if is_calm { 3 } else { 10 };
+        let every = if is_urgent { URGENT_EVERY } else { calm };
         if last.is_some_and(|(_, at, last)| *last == inquiry && now.since(at) < every) {
             return None;
         }

@@ -20,7 +20,7 @@ impl fmt::Display for Obstacle {
                  watchdog, and reach the arbiter and the recovering host"
             ),
             Self::Alive(host) => {
-                write!(f, "{host} is unreachable, but still renews its lease; restore the link to it")
+                write!(f, "{host} is unreachable, but still renews its lease; start its daemon, or restore the link to it")
             }
             Self::Waiting(host) => write!(f, "the lease of {host} has not ended yet"),
             Self::NoEvidence(host) => {
@@ -35,6 +35,27 @@ impl fmt::Display for Obstacle {
             Self::Removed(host) => {
                 write!(f, "{host} was removed from the cluster, and may still have it")
             }
+            Self::Reached(host) => {
+                write!(f, "{host} is unreachable, but another host still reaches it; restore the link to it")
+            }
+            Self::NotPlanned => f.write_str("its recovery has not been planned yet"),
+            Self::Refused(why) | Self::ArbiterRefuses(why) => f.write_str(why),
+            Self::Elsewhere(host) => {
+                write!(f, "{host} would recover it, and has not confirmed that it can")
+            }
+            Self::NotReady(host) => write!(
+                f,
+                "libvirt or state_dir does not work on {host}; see `lifeboat status` there"
+            ),
+            Self::NoLease(host) => write!(
+                f,
+                "{host} has no lease from the arbiter, and needs one to recover it; see `lifeboat status` there"
+            ),
+            Self::NoAgent(host) => write!(
+                f,
+                "no host of its site has a fence agent that could confirm that {host} is off; check the [[fence]] \
+                 entries with `lifeboat doctor`, and that the daemon on {host} runs"
+            ),
         }
     }
 }

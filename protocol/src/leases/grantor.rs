@@ -6,7 +6,7 @@ use alloc::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::terms::{Answer, List, Promise, Version, surely};
+use super::terms::{Answer, Grant, List, Promise, Version, surely};
 use crate::{ids::NodeId, time::Instant};
 
 /// What a grantor knows of one holder.
@@ -19,6 +19,10 @@ pub struct Tenant {
 impl Tenant {
     pub(crate) fn has(&self, promise: &Promise) -> bool {
         self.list.promises.contains(promise)
+    }
+
+    pub(super) fn version(&self) -> Version {
+        self.list.version
     }
 
     pub(crate) fn granted_at(&self) -> Instant {
@@ -72,6 +76,6 @@ impl Grantor {
             (_, Some(list)) => _ = self.tenants.insert(host, Tenant { list, granted_at: now }),
             (_, None) => return Answer::NeedsList,
         }
-        Answer::Granted { has_lost_arbiter: false }
+        Answer::Granted(Grant::default())
     }
 }

@@ -3,7 +3,8 @@
 //! Invariants:
 //! - a version is durable before it is sent, and a promise is kept from before that;
 //! - a promise ends only when one of its grantors has acknowledged a later version, or an operator has waived it;
-//! - after a *lapse* of its lease, no guest of a VM runs until the daemon has given up its permit.
+//! - after a *lapse* of its lease, no guest of a VM runs until the daemon has given up its permit, or the arbiter
+//!   has shown that nobody has excused this host.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +14,10 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::terms::{List, Promise, Timing, Version, pairs};
+use super::{
+    lapse::{Lapse, SessionState, Suspension},
+    terms::{Grant, List, Promise, Timing, Version, pairs},
+};
 use crate::{
     ids::{NodeId, VmId},
     time::Instant,
@@ -67,14 +71,12 @@ struct Contact {
     first_asked_at: Instant,
     acknowledged: Version,
     has_lost_arbiter: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-struct Lapse {
-    at: Instant,
-    /// Whether the VM has a lease again, or needs none.
-    is_over: bool,
-    is_acknowledged: bool,
+    /// That of an arbiter's last grant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    session: Option<u64>,
+    /// The VMs that a recovering host could not recover, and when it has said so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    released: Option<(Instant, BTreeSet<VmId>)>,
 }
 
 /// What the daemon asks of its guard.
@@ -84,13 +86,19 @@ pub struct Wishes {
     pub arbiter: Option<NodeId>,
     /// The hosts to get leases from.
     pub takers: BTreeSet<NodeId>,
-    /// Each with the longest silence of its taker after which that could still recover the VM.
+    /// Each with the silence of its taker after which a guard of release 0.3.0 withdraws it.
     #[serde(with = "pairs")]
     pub(crate) promises: BTreeMap<Promise, Duration>,
+    /// The VMs that this host owns. Other hosts keep their promises, since a failover needs those too.
+    #[serde(default)]
+    pub(crate) owned: BTreeSet<VmId>,
     /// An operator has confirmed that these hosts do not recover these VMs.
     pub(crate) waived: BTreeSet<(VmId, NodeId)>,
-    /// The lapses after which the daemon has closed its gate.
+    /// The lapses after which the daemon has closed its gate, and given up its permit.
     pub(crate) seen: BTreeSet<(VmId, Instant)>,
+    /// Those through which it has kept its permit. They are undone if the session is intact.
+    #[serde(default)]
+    pub(crate) outlasted: BTreeSet<(VmId, Instant)>,
 }
 
 /// What the guard tells its daemon.
@@ -105,6 +113,9 @@ pub struct Report {
     /// Each VM's last lapse in this boot, and whether the daemon has acknowledged it.
     #[serde(with = "pairs")]
     pub(crate) lapses: BTreeMap<VmId, (Instant, bool)>,
+    /// Those of them that could still be undone.
+    #[serde(default, with = "pairs")]
+    pub(crate) suspensions: BTreeMap<VmId, Suspension>,
 }
 
 impl Report {
@@ -144,12 +155,19 @@ pub struct Holder {
     memory: Memory,
     /// `None` until a daemon has spoken. The promises then stay as they are.
     wishes: Option<Wishes>,
+    wished_at: Instant,
 }
 
 impl Holder {
     /// After a boot, `memory` is empty.
     pub fn new(stored: Promises, memory: Memory) -> Self {
-        Self { current: stored.clone(), stored, memory, wishes: None }
+        Self {
+            current: stored.clone(),
+            stored,
+            memory,
+            wishes: None,
+            wished_at: Instant::default(),
+        }
     }
 
     pub fn memory(&self) -> &Memory {
@@ -190,8 +208,10 @@ impl Holder {
     }
 
     fn silence(&self, now: Instant, grantor: NodeId) -> Duration {
-        let contact = self.memory.contacts.get(&grantor);
-        contact.map_or(Duration::ZERO, |it| now.since(it.renewed_at.unwrap_or(it.first_asked_at)))
+        self.memory.contacts.get(&grantor).map_or(Duration::ZERO, |it| {
+            let heard_at = it.renewed_at.max(it.released.as_ref().map(|(at, _)| *at));
+            now.since(heard_at.unwrap_or(it.first_asked_at))
+        })
     }
 
     /// A new promise has a lease for at least so long.
@@ -201,21 +221,50 @@ impl Holder {
 
     fn note_lapses(&mut self, now: Instant) {
         let unleased = self.standing().filter(|it| !self.has_lease(now, it));
-        let unleased = BTreeSet::from_iter(unleased.map(|it| it.vm));
-        let lapses = &mut self.memory.lapses;
-        lapses.iter_mut().for_each(|(vm, it)| it.is_over |= !unleased.contains(vm));
-        for vm in unleased {
-            if lapses.get(&vm).is_none_or(|it| it.is_over) {
-                lapses.insert(vm, Lapse { at: now, is_over: false, is_acknowledged: false });
-            }
+        let unleased = Vec::from_iter(unleased.copied());
+        let vms = BTreeSet::from_iter(unleased.iter().map(|it| it.vm));
+        let Memory { contacts, lapses } = &mut self.memory;
+        lapses.iter_mut().for_each(|(vm, it)| it.is_over |= !vms.contains(vm));
+        for Promise { vm, arbiter, .. } in unleased {
+            let session = contacts.get(&arbiter).and_then(|it| Some((arbiter, it.session?)));
+            let last = lapses.get(&vm);
+            let going_on = last.filter(|it| !it.is_over).copied();
+            let mut lapse = going_on.unwrap_or_else(|| Lapse::new(now, last, session));
+            lapse.note_arbiter(arbiter);
+            lapses.insert(vm, lapse);
         }
+    }
+
+    fn suspension(&self, now: Option<Instant>, lapse: &Lapse) -> Option<Suspension> {
+        let start = lapse.start?;
+        let contact = start.session.and_then(|(arbiter, _)| self.memory.contacts.get(&arbiter));
+        let session = match contact.filter(|it| it.session == start.session.map(|(_, it)| it)) {
+            None => SessionState::Ended,
+            Some(it) => {
+                let end = it.renewed_at.map(|at| at + self.timing().lease);
+                let is_intact = lapse.is_over && now.is_some() && now < end;
+                if is_intact { SessionState::Intact } else { SessionState::Unknown }
+            }
+        };
+        Some(Suspension { follows: start.follows, session })
     }
 
     /// `guests`: the VMs that have a process on this host, or may be about to.
     pub fn wish(&mut self, now: Instant, wishes: Wishes, guests: &BTreeSet<VmId>) {
         self.note_lapses(now);
-        for (vm, lapse) in self.memory.lapses.iter_mut().filter(|(vm, _)| !guests.contains(vm)) {
-            lapse.is_acknowledged |= wishes.seen.contains(&(*vm, lapse.at));
+        let lapses = self.memory.lapses.iter().filter(|(vm, _)| !guests.contains(vm));
+        for (vm, lapse) in Vec::from_iter(lapses.map(|(vm, it)| (*vm, *it))) {
+            let session = self.suspension(Some(now), &lapse).map(|it| it.session);
+            if wishes.seen.contains(&(vm, lapse.at)) {
+                self.memory
+                    .lapses
+                    .insert(vm, Lapse { is_acknowledged: true, start: None, ..lapse });
+            } else if wishes.outlasted.contains(&(vm, lapse.at))
+                && session == Some(SessionState::Intact)
+            {
+                self.memory.lapses.remove(&vm);
+                self.memory.lapses.extend(lapse.undone().map(|it| (vm, it)));
+            }
         }
         let is_waived =
             |it: &&Promise| wishes.waived.contains(&(it.vm, it.taker)) && !self.has_lease(now, it);
@@ -224,11 +273,12 @@ impl Holder {
             self.current.offered.remove(&promise);
             self.current.withdrawn.remove(&promise);
         }
-        self.wishes = Some(wishes);
+        (self.wishes, self.wished_at) = (Some(wishes), now);
     }
 
     /// Notices lapses, and makes and withdraws promises. `watchdog`: its timeout, if the host has one that works.
-    pub fn review(&mut self, now: Instant, watchdog: Option<Duration>) {
+    /// `guests` as for [`Self::wish`].
+    pub fn review(&mut self, now: Instant, watchdog: Option<Duration>, guests: &BTreeSet<VmId>) {
         self.note_lapses(now);
         let Some(wishes) = &self.wishes else { return };
         let timing = Timing { lease: wishes.lease, watchdog: watchdog.unwrap_or_default() };
@@ -239,9 +289,16 @@ impl Holder {
             return self.memory.contacts.clear();
         }
         // Another timing needs a moment without any promise.
-        let wanted = wishes.promises.iter().filter(|_| is_timed && watchdog.is_some());
-        let wanted = wanted.filter(|(it, patience)| self.should_offer(now, it, **patience));
-        let wanted = BTreeSet::from_iter(wanted.map(|(it, _)| *it));
+        let wanted = wishes.promises.keys().filter(|_| is_timed && watchdog.is_some());
+        let mut wanted =
+            BTreeSet::from_iter(wanted.filter(|it| self.should_offer(now, it)).copied());
+        // While one host could recover a VM, the others need their promises to stand in for it.
+        let served = wanted.iter().filter(|it| !self.is_released(it)).map(|it| it.vm);
+        let served = BTreeSet::from_iter(served);
+        // A VM may have arrived just before the daemon stopped.
+        let is_outdated = now.since(self.wished_at) > timing.lease;
+        let is_own = |vm: &VmId| wishes.owned.contains(vm) || is_outdated && guests.contains(vm);
+        wanted.retain(|it| served.contains(&it.vm) || !is_own(&it.vm));
         let Promises { version, offered, withdrawn, .. } = &mut self.current;
         if wanted != *offered {
             withdrawn.retain(|it, _| !wanted.contains(it));
@@ -250,7 +307,12 @@ impl Holder {
         }
     }
 
-    fn should_offer(&self, now: Instant, promise: &Promise, patience: Duration) -> bool {
+    fn is_released(&self, promise: &Promise) -> bool {
+        let released = self.memory.contacts.get(&promise.taker).and_then(|it| it.released.as_ref());
+        released.is_some_and(|(_, vms)| vms.contains(&promise.vm))
+    }
+
+    fn should_offer(&self, now: Instant, promise: &Promise) -> bool {
         let (Promise { taker, arbiter, .. }, long) = (*promise, self.timing().lease * GONE_AFTER);
         if !self.current.offered.contains(promise) {
             return self.answers(taker)
@@ -259,8 +321,7 @@ impl Holder {
         }
         let has_lost_arbiter =
             self.memory.contacts.get(&taker).is_some_and(|it| it.has_lost_arbiter);
-        self.silence(now, taker) <= patience.max(long)
-            && !(has_lost_arbiter && self.silence(now, arbiter) > long)
+        self.silence(now, taker) <= long && !(has_lost_arbiter && self.silence(now, arbiter) > long)
     }
 
     /// The grantors to ask for a lease now. Earlier requests need not have ended.
@@ -308,7 +369,7 @@ impl Holder {
         now: Instant,
         from: NodeId,
         (version, asked_at): (Version, Instant),
-        has_lost_arbiter: bool,
+        grant: Grant,
     ) {
         self.note_lapses(now);
         let contact = self.memory.contacts.get_mut(&from);
@@ -317,7 +378,14 @@ impl Holder {
         };
         if contact.renewed_at < Some(asked_at) {
             (contact.renewed_at, contact.acknowledged) = (Some(asked_at), version);
-            contact.has_lost_arbiter = has_lost_arbiter;
+            (contact.has_lost_arbiter, contact.session) = (grant.has_lost_arbiter, grant.session);
+        }
+        for (taker, release) in grant.releases {
+            let at = asked_at.before(release.age);
+            let is_older = |it: &&mut Contact| it.released.as_ref().is_none_or(|it| it.0 <= at);
+            if let Some(contact) = self.memory.contacts.get_mut(&taker).filter(is_older) {
+                contact.released = Some((at, release.vms));
+            }
         }
         self.current.greeted.insert(from);
         let is_released =
@@ -357,6 +425,10 @@ impl Holder {
             leases: contacts.iter().filter_map(lease).collect(),
             greeted: self.current.greeted.clone(),
             lapses: lapses.iter().map(|(vm, it)| (*vm, (it.at, it.is_acknowledged))).collect(),
+            suspensions: lapses
+                .iter()
+                .filter_map(|(vm, it)| Some((*vm, self.suspension(now, it)?)))
+                .collect(),
         }
     }
 }

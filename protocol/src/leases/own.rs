@@ -61,10 +61,15 @@ impl Own {
             || self.settings.arbiter_of(vm).is_some()
     }
 
+    /// Whether each promise of the VM has a lease.
+    pub(crate) fn has_lease(&self, now: Instant, vm: VmId) -> bool {
+        self.ends.get(&vm).is_none_or(|end| now < *end)
+    }
+
     /// Whether this host surely keeps its promises if it is busy with the VM now.
     pub(crate) fn covers(&self, now: Instant, vm: VmId) -> bool {
         self.report.lapses.get(&vm).is_none_or(|(_, is_acknowledged)| *is_acknowledged)
-            && self.ends.get(&vm).is_none_or(|end| now < *end)
+            && self.has_lease(now, vm)
             && (!self.wished.contains(&vm) || now < self.report.holds_until)
     }
 

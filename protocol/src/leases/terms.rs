@@ -100,16 +100,33 @@ pub struct List {
 }
 
 /// A grantor's answer to a request for a lease.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// It also acknowledges the request's version. A host that has lost the arbiter can recover nothing.
-    Granted {
-        has_lost_arbiter: bool,
-    },
+    /// It also acknowledges the request's version.
+    Granted(Grant),
     /// Ask again, with the list.
     NeedsList,
     Refused,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Grant {
+    /// A host that has lost the arbiter can recover nothing.
+    pub(crate) has_lost_arbiter: bool,
+    /// From an arbiter. It stays the same until the arbiter holds the host, or loses its state.
+    #[serde(default)]
+    pub(crate) session: Option<u64>,
+    /// What recovering hosts have last said. The arbiter passes that on.
+    #[serde(default)]
+    pub(crate) releases: BTreeMap<NodeId, Release>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Release {
+    pub(crate) age: Duration,
+    /// The VMs that the recovering host could not recover, so that their owners need no lease.
+    pub(crate) vms: BTreeSet<VmId>,
 }
 
 /// Writes a map as a list of pairs, since JSON has only text as keys.

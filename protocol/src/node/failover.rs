@@ -2,16 +2,23 @@
 //!
 //! Give the settings and a report before the first facts. Poll for outputs after each call that takes `&mut self`.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+    vec::Vec,
+};
 use core::time::Duration;
 
 use super::Node;
 use crate::{
-    failover::{Shutdown, Stage, View},
+    failover::{Plan, Shutdown, Stage, View},
     ids::{Incarnation, NodeId, VmId},
-    leases::{Answer, Finding, Grantor, Inquiry, List, Report, Settings, Version, Wishes},
+    leases::{
+        Answer, Finding, Grant, Grantor, Inquiry, List, Release, Report, Settings, Version, Wishes,
+    },
     owner_terms::{RecoveryOrder, Refusal},
     time::Instant,
+    vm::RunState,
 };
 
 #[doc(hidden)]
@@ -25,6 +32,11 @@ impl Node {
         self.leases.settings()
     }
 
+    /// The opted-in VMs on this host, with their names. `None` while the hypervisor does not list them.
+    pub fn opted_in_vms(&self) -> Option<Vec<(VmId, String, RunState)>> {
+        self.permits().opted_in()
+    }
+
     /// What to ask of the lease guard now.
     pub fn take_wishes(&mut self, now: Instant) -> Wishes {
         let wishes = self.failover().wishes(now);
@@ -34,7 +46,7 @@ impl Node {
 
     /// `answers_wishes`: whether the guard has made the report after it got the last wishes.
     pub fn set_lease_report(&mut self, now: Instant, report: Report, answers_wishes: bool) {
-        self.permits.set_lapses(report.lapses.iter().map(|(vm, (at, _))| (*vm, *at)));
+        self.permits.set_lapses(&report);
         self.leases.set_report(report, answers_wishes);
         if self.permits.facts().converts {
             self.between_reviews(now, |_, _| ());
@@ -50,6 +62,11 @@ impl Node {
         self.permits().is_leased(now, vm)
     }
 
+    /// Whether this host has kept its permit through a lapse, and may not use it yet.
+    pub fn is_suspended(&self, vm: VmId) -> bool {
+        self.permits().is_suspended(vm)
+    }
+
     /// Answers another host's guard. Store [`Self::grants`] until the next boot before a grant is sent.
     pub fn renew_lease(
         &mut self,
@@ -59,8 +76,13 @@ impl Node {
         list: Option<List>,
     ) -> Answer {
         match self.failover.grantor.renew(now, from, version, list) {
-            Answer::Granted { .. } => {
-                Answer::Granted { has_lost_arbiter: self.failover().has_lost_arbiter(now) }
+            Answer::Granted(_) => {
+                let vms = self.failover().released(now);
+                Answer::Granted(Grant {
+                    has_lost_arbiter: self.failover().has_lost_arbiter(now),
+                    session: None,
+                    releases: [(self.local.me, Release { age: Duration::ZERO, vms })].into(),
+                })
             }
             answer => answer,
         }
@@ -80,8 +102,18 @@ impl Node {
         self.failover_mut().take_inquiry(now)
     }
 
-    pub fn arbiter_answered(&mut self, now: Instant, from: NodeId, finding: Finding) {
+    /// The driver has checked that each of its messages is from its sender.
+    pub fn arbiter_answered(&mut self, now: Instant, from: NodeId, mut finding: Finding) {
+        let messages = core::mem::take(&mut finding.messages);
         self.failover.note_finding(now, from, finding);
+        if !messages.is_empty() || self.permits.has_relayed_answers() {
+            self.change_permits(now, |permits, fx| permits.take_relayed(now, &messages, fx));
+        }
+    }
+
+    /// The arbiter has refused the last inquiry, with a reason for the operator.
+    pub fn arbiter_refused(&mut self, why: String) {
+        self.failover.refusal = Some(why);
     }
 
     /// When the present arbiter last answered this daemon.
@@ -100,6 +132,16 @@ impl Node {
     /// The VMs that run here, only report, and would have been stopped for lack of a lease.
     pub fn would_stop(&self, now: Instant) -> Vec<VmId> {
         self.failover().would_stop(now)
+    }
+
+    /// Replaces the plans of the VMs that this host could recover. Repeat it every few seconds.
+    pub fn set_failover_plans(&mut self, now: Instant, plans: BTreeMap<VmId, Plan>) {
+        self.failover.set_plans(now, plans);
+    }
+
+    /// For each host that a fence agent could confirm as off, the hosts that have such an agent.
+    pub fn set_fence_agents(&mut self, agents: BTreeMap<NodeId, BTreeSet<NodeId>>) {
+        self.failover.fence_agents = agents;
     }
 
     /// Declares that this host could recover a lost VM from data of this age. Repeat it every few seconds.

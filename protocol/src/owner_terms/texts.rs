@@ -77,10 +77,14 @@ impl Fence {
             ),
             Self::Held(hosts) => (
                 format!(
-                    "{vm} is held, because {} may have taken it while this host was off",
+                    "{vm} is held, because {} may have taken it while this host was off or cut off",
                     list::all(hosts)
                 ),
-                format!("restore the link to end the hold, or, {unfence}"),
+                // A failover can start it elsewhere a moment after the operator has looked.
+                format!(
+                    "restore the link to end the hold, or, if it runs nowhere else and every host that could fail it \
+                     over is off, run `lifeboat unfence {argument}`"
+                ),
             ),
             Self::Removed => (
                 format!(

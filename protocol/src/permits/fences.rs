@@ -63,7 +63,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             (true, None) if !stored.rules.has_permit() && self.state.facts.is_removed => {
                 Fence::Removed
             }
-            (true, None) if !stored.rules.has_permit() => {
+            (true, None) if !stored.rules.has_permit() || self.is_suspended(vm) => {
                 Fence::Held(self.host_names(vm, self.awaited(vm)))
             }
             (true, None) if self.state.yielding.contains_key(&vm) => Fence::Held(Vec::new()),

@@ -122,10 +122,10 @@ impl Permits<'_, &mut super::State> {
                     send(from, &Frame::Members { author: self.author(), wants_answer: false }, fx);
                 }
             }
-            Frame::Questions(all) => self.answer(now, from, all, fx),
-            Frame::Answers(author, all) => {
-                all.into_iter().for_each(|it| self.take_answer(member(&author), &author, it, fx));
+            Frame::Questions(all) => {
+                self.answer(now, from, all, fx).iter().for_each(|frame| send(from, frame, fx));
             }
+            Frame::Answers(author, all) => self.take_answers(from, &author, all, fx),
             Frame::Request(author, request) => {
                 self.note_members(from, &author, fx);
                 self.take_request(now, member(&author), request, fx);

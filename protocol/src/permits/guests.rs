@@ -102,6 +102,12 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.state.guests.all.get(&vm)
     }
 
+    /// The opted-in VMs in the hypervisor's list, if that is current.
+    pub(crate) fn opted_in(&self) -> Option<Vec<(VmId, String, RunState)>> {
+        let listed = |vm: &VmId| self.listed(*vm).map(|it| (*vm, it.name.clone(), it.state));
+        self.is_ready().then(|| self.leases.settings().vms.keys().filter_map(listed).collect())
+    }
+
     pub(crate) fn is_undefined(&self, vm: VmId) -> bool {
         self.is_ready() && self.listed(vm).is_none()
     }

@@ -1,5 +1,8 @@
-//! Keeps this host's [promises](crate::leases): without a lease it takes no step for a VM, and a lapse counts as a power
-//! cut for that VM.
+//! Keeps this host's [promises](crate::leases): without a lease it takes no step for a VM.
+//!
+//! A lapse counts as a power cut for that VM, unless the host has a permit that nothing else uses. That permit is only
+//! *suspended*. It is valid again if the session with the arbiter is intact. The host gives it up as soon as that cannot
+//! happen, or a poll would succeed.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Deref;
@@ -7,11 +10,14 @@ use core::ops::Deref;
 use super::{
     Permits, State,
     guests::FRESH_AFTER_LISTS,
+    ledger::Stored,
     record::{Fate, Member},
     rules::{Part, Rules},
 };
 use crate::{
+    effects::Effects,
     ids::{NodeId, VmId},
+    leases::{Report, SessionState, Suspension},
     time::Instant,
 };
 
@@ -21,6 +27,7 @@ pub(super) struct Lapse {
     at: Instant,
     /// From this list of the hypervisor on, none can show the stopped guest as running.
     settled_by: u64,
+    suspension: Option<Suspension>,
 }
 
 /// What the record says about a VM's failover.
@@ -44,16 +51,21 @@ impl State {
         boot.wrapping_add(lapses.get(&vm).map_or(0, |it| it.at.0))
     }
 
-    /// Takes the times of the last lapses. Call it before the first facts.
-    pub(crate) fn set_lapses(&mut self, all: impl Iterator<Item = (VmId, Instant)>) {
-        for (vm, at) in all {
-            if self.lapses.get(&vm).is_none_or(|it| it.at != at) {
-                let was_busy = self.ledger.get(vm).is_some_and(|it| is_in_use(&it.rules));
-                let settled_by = if was_busy { self.guests.lists() + FRESH_AFTER_LISTS } else { 0 };
-                self.lapses.insert(vm, Lapse { at, settled_by });
-                self.wishes.remove(&vm);
-                self.starts.remove(&vm);
+    /// Takes the last lapses. Call it before the first facts.
+    pub(crate) fn set_lapses(&mut self, report: &Report) {
+        // Only a lapse that was not final can be undone. A guard that has lost its memory reports none.
+        self.lapses.retain(|vm, it| it.suspension.is_none() || report.lapses.contains_key(vm));
+        for (&vm, &(at, _)) in &report.lapses {
+            let suspension = report.suspensions.get(&vm).copied();
+            if let Some(known) = self.lapses.get_mut(&vm).filter(|it| it.at == at) {
+                known.suspension = suspension;
+                continue;
             }
+            let was_busy = self.ledger.get(vm).is_some_and(|it| is_in_use(&it.rules));
+            let settled_by = if was_busy { self.guests.lists() + FRESH_AFTER_LISTS } else { 0 };
+            self.lapses.insert(vm, Lapse { at, settled_by, suspension });
+            self.wishes.remove(&vm);
+            self.starts.remove(&vm);
         }
         if self.facts.converts {
             self.note_boot();
@@ -63,7 +75,12 @@ impl State {
 
     pub(super) fn note_boot(&mut self) {
         let (boot, lapses) = (self.facts.boot, &self.lapses);
-        self.ledger.note_boot(|vm| Self::boot_of(boot, lapses, vm));
+        self.ledger.note_boot(|vm, stored| {
+            let is_plain = stored.rules.has_permit() && stored.rules.part() == Part::None;
+            let suspension = lapses.get(&vm).and_then(|it| it.suspension).filter(|_| is_plain);
+            let before = suspension.map(|it| boot.wrapping_add(it.follows.map_or(0, |at| at.0)));
+            before.filter(|it| *it == stored.boot).unwrap_or(Self::boot_of(boot, lapses, vm))
+        });
     }
 }
 
@@ -117,10 +134,18 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                 || !is_mistaken())
     }
 
+    /// Whether this host has kept its permit through a lapse, and may not use it yet.
+    pub(crate) fn is_suspended(&self, vm: VmId) -> bool {
+        let is_kept =
+            |it: &Stored| it.boot != State::boot_of(self.state.facts.boot, &self.state.lapses, vm);
+        self.state.lapses.contains_key(&vm) && self.stored(vm).is_some_and(is_kept)
+    }
+
     /// The lapses since which no guest can start or be taken for running.
     pub(crate) fn settled_lapses(&self) -> BTreeSet<(VmId, Instant)> {
         let is_settled = |vm: VmId, lapse: &Lapse| {
             self.is_ready()
+                && self.is_durable()
                 && self.state.guests.lists() >= lapse.settled_by
                 && !self.is_active(vm)
                 && !self.runs(vm)
@@ -128,5 +153,32 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         };
         let lapses = self.state.lapses.iter().filter(|(vm, it)| is_settled(**vm, it));
         lapses.map(|(vm, it)| (*vm, it.at)).collect()
+    }
+}
+
+impl Permits<'_, &mut State> {
+    /// Gives a suspended permit up. That is journalled, since a later daemon would otherwise have it again.
+    pub(super) fn review_suspension(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
+        if !self.is_suspended(vm) || !self.is_closed(vm) || self.runs(vm) {
+            return;
+        }
+        let can_poll = || {
+            let mut others = self.record(vm).seated().filter(|it| *it != self.me());
+            self.leases.has_lease(now, vm) && others.all(|it| self.is_up(now, it.host))
+        };
+        let is_hopeless = match self.state.lapses[&vm].suspension.map(|it| it.session) {
+            _ if self.is_taking_over(vm) || !self.is(vm, Rules::is_sole_newest) => true,
+            Some(SessionState::Intact) => false,
+            Some(SessionState::Unknown) => can_poll(),
+            Some(SessionState::Ended) | None => true,
+        };
+        if is_hopeless {
+            let boot = State::boot_of(self.state.facts.boot, &self.state.lapses, vm);
+            self.change(vm, fx, |stored| {
+                stored.rules.give_up();
+                stored.rules.drop_permit(false);
+                stored.boot = boot;
+            });
+        }
     }
 }

@@ -139,10 +139,13 @@ impl Ledger {
     }
 
     /// Ends what lasts for only one boot.
-    pub(super) fn note_boot(&mut self, boot: impl Fn(VmId) -> u64) {
-        for (vm, stored) in self.all.iter_mut().filter(|(vm, it)| it.boot != boot(**vm)) {
-            stored.rules.power_cut();
-            (stored.boot, stored.handover) = (boot(*vm), None);
+    pub(super) fn note_boot(&mut self, boot_of: impl Fn(VmId, &Stored) -> u64) {
+        for (vm, stored) in &mut self.all {
+            let boot = boot_of(*vm, stored);
+            if stored.boot != boot {
+                stored.rules.power_cut();
+                (stored.boot, stored.handover) = (boot, None);
+            }
         }
     }
 

@@ -25,6 +25,7 @@ pub(crate) mod notes;
 mod polls;
 pub(crate) mod probe;
 pub(crate) mod record;
+mod relay;
 pub(crate) mod rules;
 mod source;
 mod starts;
@@ -64,7 +65,7 @@ use crate::{
     host::Host,
     ids::{Incarnation, NodeId, VmId},
     inventory::Inventories,
-    leases::Own,
+    leases::{Messages, Own},
     local::Local,
     outbox::Outbox,
     owner_terms::{Facts, Order},
@@ -102,6 +103,8 @@ pub(crate) struct State {
     /// The VMs whose permit this host is about to give up to a takeover, each with the time of the last question.
     yielding: BTreeMap<VmId, Instant>,
     lapses: BTreeMap<VmId, leases::Lapse>,
+    /// The answers to the questions that the arbiter has last passed on.
+    relayed_answers: Messages,
     /// Since when each VM that was recovered here has awaited its first boot.
     unbooted: BTreeMap<VmId, Instant>,
     /// The hosts that evidence excuses at the time of this review, for each takeover without an operator.
@@ -343,6 +346,7 @@ impl Permits<'_, &mut State> {
 
     /// Takes no action of the rules that makes this host busy or uses its permit.
     fn review_unleased(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
+        self.review_suspension(now, vm, fx);
         self.advance_start(now, vm, fx);
         self.await_lease(now, vm, fx);
         self.update_note(vm, fx);

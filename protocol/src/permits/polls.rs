@@ -54,6 +54,19 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         })
     }
 
+    /// What this host's poll asks of another.
+    pub(super) fn question(&self, vm: VmId, host: NodeId) -> Option<Question> {
+        let stored = self.stored(vm)?;
+        let poll = stored.rules.poll()?;
+        let committed = stored.rules.committed().filter(|(to, _)| to.host == host);
+        Some(Question {
+            id: poll.id,
+            shared: Shared { record: poll.record.clone(), ..stored.shared(vm) },
+            excused: (poll.asks == Asks::Members).then(|| poll.excused.clone()),
+            committed: committed.map(|(_, seat)| seat),
+        })
+    }
+
     fn wanted_poll(&self, now: Instant, vm: VmId) -> Option<Asks> {
         let rules = &self.stored(vm)?.rules;
         if !rules.is_sole_newest() || rules.part() != Part::None || self.state.facts.is_removed {
@@ -144,13 +157,7 @@ impl Permits<'_, &mut State> {
                 for &host in
                     poll.waits.iter().filter(|it| **it != self.local.me && self.is_up(now, **it))
                 {
-                    let committed = stored.rules.committed().filter(|(to, _)| to.host == host);
-                    questions.entry(host).or_default().push(Question {
-                        id: poll.id,
-                        shared: Shared { record: poll.record.clone(), ..stored.shared(vm) },
-                        excused: (poll.asks == Asks::Members).then(|| poll.excused.clone()),
-                        committed: committed.map(|(_, seat)| seat),
-                    });
+                    questions.entry(host).or_default().extend(self.question(vm, host));
                     asking.asked_at = Some(now);
                 }
             }
@@ -162,15 +169,16 @@ impl Permits<'_, &mut State> {
         }
     }
 
+    /// The answers may be sent once all changes are durable.
     pub(super) fn answer(
         &mut self,
         now: Instant,
         from: NodeId,
         all: Vec<Question>,
         fx: &mut Effects,
-    ) {
+    ) -> Vec<Frame> {
         if !self.is_ready() {
-            return;
+            return Vec::new();
         }
         let mut answers = Vec::new();
         for question in all {
@@ -188,7 +196,7 @@ impl Permits<'_, &mut State> {
             });
             answers.push(Answer { id, shared: self.shared(vm), objection });
         }
-        frame::pages(answers).for_each(|page| send(from, &Frame::Answers(self.author(), page), fx));
+        frame::pages(answers).map(|page| Frame::Answers(self.author(), page)).collect()
     }
 
     /// Gives up what should not stand in a poll's way.
@@ -220,13 +228,18 @@ impl Permits<'_, &mut State> {
         }
     }
 
-    pub(super) fn take_answer(
+    pub(super) fn take_answers(
         &mut self,
-        from: Member,
+        from: NodeId,
         author: &Author,
-        answer: Answer,
+        all: Vec<Answer>,
         fx: &mut Effects,
     ) {
+        let from = Member { host: from, journal: author.journal };
+        all.into_iter().for_each(|it| self.take_answer(from, author, it, fx));
+    }
+
+    fn take_answer(&mut self, from: Member, author: &Author, answer: Answer, fx: &mut Effects) {
         let (id, vm) = (answer.id, answer.shared.vm);
         self.merge(from.host, &answer.shared, fx);
         let asks_members =

@@ -75,7 +75,7 @@ printf '#!/bin/sh\ncase $1 in lifeboat-trial*) echo "unknown VM" >&2; exit 1;; e
 stop_daemon b1
 start_daemon b1
 await_cluster
-eventually expect_output boot-untried lifeboat_at b1 recover --from A db --dry-run
+eventually expect_output "cannot start even an empty VM" lifeboat_at b1 recover --from A db --dry-run
 lose b1 a1
 recover_at b1 --from A db web loud
 expect_state b1 db running

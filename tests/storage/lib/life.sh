@@ -244,24 +244,29 @@ is_promised() {
     judge b1 || true
     for vm in $KEPT_FILE $KEPT_VOLUME $TEMPLATE; do expect_equal "the verdict on ${NAME[$vm]}" "$(promised "$vm" outcome)" recovers; done
 }
-is_armed() { says b1 failover "any(.vms[]; .id == \"$1\" and .state == \"armed\")"; } # VM
+state_of() { { lifeboat_at b1 failover --json || true; } | jq -r ".vms[] | select(.id == \"$1\").state"; } # VM
+is_armed() { [[ $(state_of "$1") == armed ]]; }
+is_unarmed() { [[ $(state_of "$1") == unarmed ]]; }
 has_state() { expect_equal "state of ${NAME[$1]}" "$(virsh_at b1 domstate "$1")" "$2"; }   # VM STATE
 
 # A site that was healthy loses nothing that had reached its replicas, and after a shutdown or an evacuation nothing at all.
+# Each VM that was armed boots without a command.
 end_in_disaster() {
     local disaster=${DISASTERS[RANDOM % ${#DISASTERS[@]}]} is_healthy=true vm host judged
     local last_write='write -q -P 254 1M 64k'
-    local -A state data writes
+    local -A state data writes armed
     [[ $disaster != site_loss ]] || ((RANDOM % 2)) || is_healthy=false
     echo "== $(date +%T) seed $SEED: $disaster; healthy: $is_healthy"
     if $is_healthy; then heal; else end_repair; fi
+    here=a1 is_on $KEPT_FILE || administer start $KEPT_FILE
     for vm in $KEPT_FILE $KEPT_VOLUME; do
         host=$(host_of "$vm")
         state[$vm]=$(virsh_at "$host" domstate "$vm")
         if $is_healthy; then
             eventually lifeboat_at "$host" protect "$vm" --wait
-            eventually is_armed "$vm"
+            [[ ${state[$vm]} != running ]] || eventually is_armed "$vm"
         fi
+        [[ ${state[$vm]} == running ]] || eventually is_unarmed "$vm"
     done
     if $is_healthy; then eventually is_promised; else judge b1 || true; fi
     judged=$SECONDS
@@ -273,6 +278,7 @@ end_in_disaster() {
             [[ $disaster == power_off ]] || guest_io "$host" "$vm" 0 "$last_write"
         fi
         data[$vm]=$(data_of "$host" "$(twin_of "$vm")")
+        if $is_healthy && [[ ${state[$vm]} == running ]] || is_armed "$vm"; then armed[$vm]=yes; fi
     done
     case $disaster in
         evacuation) lifeboat evacuate --from $SITE_A --to $SITE_B --vm $KEPT_FILE --vm $KEPT_VOLUME --vm $TEMPLATE --yes ;;
@@ -280,8 +286,9 @@ end_in_disaster() {
     esac
     cut_power a1 ${NEIGHBOUR:+"$NEIGHBOUR"} "$STORAGE"
     eventually misses b1 a1
-    for vm in $KEPT_FILE $KEPT_VOLUME; do
-        if $is_healthy && [[ ${state[$vm]} == running ]]; then eventually has_state "$vm" running; fi
+    for vm in "${!armed[@]}"; do
+        eventually has_state "$vm" running
+        [[ $disaster == evacuation ]] || note failed_over
     done
     eventually says b1 failover 'all(.vms[]; .state != "recovering")'
     recover_at b1 --from $SITE_A || true

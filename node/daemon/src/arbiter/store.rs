@@ -1,4 +1,4 @@
-//! The arbiter's state: `arbiter.json` with the members, and `hosts/NAME.json` with each one's promises and claims.
+//! The arbiter's state: `arbiter.json` with the members, and `hosts/NAME.json` with each one's promises, claims and session.
 //!
 //! Invariant: no answer rests on a change that is not durable.
 
@@ -7,12 +7,13 @@ use std::{
     fs::File,
     net::SocketAddr,
     path::{Path, PathBuf},
+    time::{Duration, Instant},
 };
 
 use anyhow::Context;
 use lifeboat_protocol::{
     NodeId,
-    leases::{Answer, Arbiter, Claims, List, Tenant, Version},
+    leases::{Answer, Arbiter, Inquiry, List, Record, Version},
 };
 use lifeboat_store::{Error, Format, PRIVATE};
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,8 @@ use crate::{
 };
 
 const SETUP: &str = "arbiter.json";
+/// A failover needs a write, so the hosts must know beforehand that none would succeed.
+const DISK_TESTED_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Setup {
@@ -46,13 +49,14 @@ impl Format for Setup {
 #[derive(Serialize, Deserialize)]
 struct Host {
     name: String,
-    tenant: Option<Tenant>,
-    claims: Option<Claims>,
+    #[serde(flatten)]
+    record: Record,
 }
 
 impl Format for Host {
     const KIND: &'static str = "arbiter-host";
-    const VERSION: u32 = 1;
+    /// Release 0.3.0 would hold a host without ending its session.
+    const VERSION: u32 = 2;
 }
 
 pub fn key_file(directory: &Path) -> PathBuf {
@@ -68,9 +72,8 @@ pub(super) struct Store {
     directory: PathBuf,
     setup: Setup,
     arbiter: Arbiter,
-    /// What each host's file is known to have.
-    versions: BTreeMap<NodeId, Version>,
-    claims: BTreeMap<NodeId, Claims>,
+    /// When a write last succeeded. `None` if a later one has failed.
+    written_at: Option<Instant>,
     _lock: File,
 }
 
@@ -82,7 +85,7 @@ impl Store {
         })?;
         let lock = File::open(key_file(directory)).context("cannot open the arbiter's key")?;
         lock.try_lock().context("another arbiter uses this directory")?;
-        let (mut tenants, mut claims) = (BTreeMap::new(), BTreeMap::new());
+        let mut records = BTreeMap::new();
         let files = lifeboat_store::list(&directory.join("hosts"))?;
         for path in files.iter().filter(|it| it.extension().is_some_and(|it| it == "json")) {
             let host = lifeboat_store::read::<Host>(path);
@@ -90,14 +93,13 @@ impl Store {
             else {
                 continue;
             };
-            tenants.extend(host.tenant.map(|it| (NodeId::of(&host.name), it)));
-            claims.extend(host.claims.map(|it| (NodeId::of(&host.name), it)));
+            records.insert(NodeId::of(&host.name), host.record);
         }
         let me = arbiter_id(Key(NodeIdentity::load(&key_file(directory))?.peer_id()));
-        let (arbiter, listen) =
-            (Arbiter::new(clock::now(), me, tenants, claims.clone()), setup.listen);
-        let (directory, versions) = (directory.to_owned(), BTreeMap::new());
-        Ok((Self { directory, setup, arbiter, versions, claims, _lock: lock }, listen))
+        let random = getrandom::u64().map_err(anyhow::Error::msg)?;
+        let (arbiter, listen) = (Arbiter::new(clock::now(), me, records, random), setup.listen);
+        let directory = directory.to_owned();
+        Ok((Self { directory, setup, arbiter, written_at: None, _lock: lock }, listen))
     }
 
     pub(super) fn knows(&self, key: Key) -> bool {
@@ -113,47 +115,55 @@ impl Store {
                 Ok(Reply::Lease(self.arbiter.renew_former(clock::now(), NodeId::of(name))))
             }
             (Some(name), _, Request::Inquiry { inquiry, roster }) => {
-                self.merge(roster).and_then(|()| {
-                    let (host, overtaken) =
-                        (NodeId::of(&name), || Reply::Refused("it was overtaken".into()));
-                    let finding = self.arbiter.inquire(clock::now(), host, &inquiry);
-                    if self.arbiter.record(host).1 != self.claims.get(&host) {
-                        self.store(&name)?;
-                    }
-                    Ok(finding.map_or_else(overtaken, Reply::Finding))
-                })
+                self.merge(roster).and_then(|()| self.inquire(&name, &inquiry))
             }
             _ => Ok(Reply::Refused("this is an arbiter, which does not do that".into())),
         };
         answered.unwrap_or_else(|error| {
             warn!("{error}");
-            Reply::Refused(format!("the arbiter cannot store its state: {error}"))
+            Reply::Refused(format!("the arbiter cannot store its state: {error}; check its disk"))
         })
     }
 
     fn renew(&mut self, name: &str, version: Version, list: Option<List>) -> Result<Reply, Error> {
         let host = NodeId::of(name);
         let answer = self.arbiter.renew(clock::now(), host, version, list);
-        if matches!(answer, Answer::Granted { .. }) && self.versions.get(&host) != Some(&version) {
+        if matches!(answer, Answer::Granted(_)) && self.arbiter.unstored().contains(&host) {
             self.store(name)?;
-            self.versions.insert(host, version);
         }
         Ok(Reply::Lease(answer))
     }
 
+    fn inquire(&mut self, name: &str, inquiry: &Inquiry) -> Result<Reply, Error> {
+        // A hold that cannot be stored would only keep a host from its lease.
+        if self.written_at.is_none_or(|at| at.elapsed() >= DISK_TESTED_EVERY) {
+            self.store(name)?;
+        }
+        let finding = self.arbiter.inquire(clock::now(), NodeId::of(name), inquiry);
+        let Roster { members, former } = &self.setup.roster;
+        let is_unstored = |it: &&String| self.arbiter.unstored().contains(&NodeId::of(it));
+        for name in
+            Vec::from_iter(members.values().chain(former.values()).filter(is_unstored).cloned())
+        {
+            self.store(&name)?;
+        }
+        Ok(finding.map_or_else(
+            || Reply::Refused("a later inquiry has overtaken one to the arbiter".into()),
+            Reply::Finding,
+        ))
+    }
+
     fn store(&mut self, name: &str) -> Result<(), Error> {
         let host = NodeId::of(name);
-        let (tenant, claims) = self.arbiter.record(host);
-        let record =
-            Host { name: name.to_owned(), tenant: tenant.cloned(), claims: claims.cloned() };
-        self.versions.remove(&host);
-        self.claims.remove(&host);
+        let record = Host { name: name.to_owned(), record: self.arbiter.record(host) };
+        self.written_at = None;
         lifeboat_store::write(
             &self.directory.join(format!("hosts/{name}.json")),
             &record,
             PRIVATE,
         )?;
-        self.claims.extend(record.claims.map(|it| (host, it)));
+        self.arbiter.set_stored(host);
+        self.written_at = Some(Instant::now());
         Ok(())
     }
 
@@ -187,7 +197,6 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use lifeboat_protocol::leases::Inquiry;
     use lifeboat_store::testing::check_unreleased;
 
     use super::*;

@@ -7,6 +7,7 @@
 //! - the loop that feeds it waits for no disk and no network.
 
 pub mod client;
+mod device;
 mod files;
 mod guests;
 mod renew;
@@ -166,15 +167,17 @@ impl Guard {
         let running =
             BTreeMap::from_iter(self.guests.running().map(|(vm, it)| (vm, it.to_owned())));
         self.starting.retain(|vm, at| !running.contains_key(vm) && now.since(*at) < STARTS_WITHIN);
-        self.holder.review(now, self.watchdog.timeout().ok().filter(|_| self.obstacle().is_none()));
-        let order = self.holder.watchdog(&self.present());
+        let timeout = self.watchdog.timeout().ok().filter(|_| self.obstacle().is_none());
+        let present = self.present();
+        self.holder.review(now, timeout, &present);
+        let order = self.holder.watchdog(&present);
         if order != leases::Watchdog::Off && !self.watchdog.is_armed() {
             // The next guard must know that the watchdog may be running.
             self.watchdog.note_arming();
             self.write_running();
         }
         if !self.watchdog.follow(order) {
-            self.holder.review(now, None);
+            self.holder.review(now, None, &present);
         }
         let lapsed = running.into_iter().filter(|(vm, _)| self.holder.must_stop(*vm));
         for (vm, name) in Vec::from_iter(lapsed) {
@@ -228,8 +231,8 @@ impl Guard {
 
     fn finish(&mut self, done: Done) {
         match done {
-            Done::Renewed(from, asked, Some(Answer::Granted { has_lost_arbiter })) => {
-                self.holder.granted(clock::now(), from, asked, has_lost_arbiter);
+            Done::Renewed(from, asked, Some(Answer::Granted(grant))) => {
+                self.holder.granted(clock::now(), from, asked, grant);
             }
             Done::Renewed(..) => {}
             Done::Stored(stored, Ok(())) => {

@@ -1,34 +1,21 @@
 //! The host's watchdog, as Linux describes it in `Documentation/watchdog/watchdog-api.rst`.
 //!
-//! Opening the device arms it and counts as a keepalive. With *magic close*, only a `V` before the close disarms it, so
+//! Opening the device can arm it, and counts as a keepalive. With *magic close*, only a `V` before the close disarms it, so
 //! it goes on running when the guard dies.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{self, Write},
-    os::{
-        fd::AsRawFd,
-        unix::{
-            fs::{FileTypeExt, MetadataExt},
-            net::UnixStream,
-        },
-    },
-    path::Path,
+    os::unix::net::UnixStream,
     time::{Duration, Instant},
 };
 
 use lifeboat_protocol::leases::Watchdog as Order;
-use rustix::ioctl::opcode;
 use serde::{Deserialize, Serialize};
 
+use super::device;
 use crate::config::failover::Watchdog as Kind;
 
-const WDIOF_SETTIMEOUT: u32 = 0x0080;
-const WDIOF_MAGICCLOSE: u32 = 0x0100;
-/// `struct watchdog_info`: the options, the firmware's version, and 32 bytes of name.
-type Info = [u32; 10];
-/// The major number of `/dev/watchdog`, which is another name for the first watchdog.
-const MISC_MAJOR: u32 = 10;
 const TESTED_AGAIN_AFTER: Duration = Duration::from_secs(2);
 
 /// A watchdog that has passed its test.
@@ -105,7 +92,10 @@ impl Watchdog {
             Order::Off => self.test(),
         };
         if let (Err(error), Some((kind, _))) = (&result, &self.configured) {
-            let advice = "give the host a watchdog that nothing else uses, for example with `modprobe softdog`";
+            let advice = match kind {
+                Kind::Device(path) => device::advice(path),
+                Kind::Simulated(_) => "start the program behind that socket".into(),
+            };
             self.failure = Some((
                 Instant::now(),
                 format!("the watchdog {kind} cannot be used ({error}); {advice}"),
@@ -160,12 +150,7 @@ impl Handle {
                 Ok((Self::Simulated(socket), wanted))
             }
             Kind::Device(path) => {
-                check_before_opening(path)?;
-                let device = File::options().write(true).open(path)?;
-                match set_timeout(&device, wanted) {
-                    Ok(timeout) => Ok((Self::Device(device), timeout)),
-                    Err(error) => Self::Device(device).disarm().and(Err(error)),
-                }
+                device::open(path, wanted).map(|(it, timeout)| (Self::Device(it), timeout))
             }
         }
     }
@@ -185,43 +170,9 @@ impl Handle {
     }
 }
 
-/// Opening cannot be undone with `nowayout`, and nothing must be written to another kind of device.
-fn check_before_opening(path: &Path) -> io::Result<()> {
-    let device = fs::metadata(path)?;
-    let (major, minor) = (libc::major(device.rdev()), libc::minor(device.rdev()));
-    let attributes = match (major, minor) {
-        (MISC_MAJOR, 130) => "/sys/class/watchdog/watchdog0".to_owned(),
-        _ => format!("/sys/dev/char/{major}:{minor}"),
-    };
-    let is_device = device.file_type().is_char_device();
-    match fs::read_to_string(attributes + "/nowayout").as_deref().map(str::trim) {
-        Ok("0") if is_device => Ok(()),
-        Ok(_) if is_device => {
-            Err(io::Error::other("it has nowayout set, and could never be stopped"))
-        }
-        _ => Err(io::Error::other("/sys/class/watchdog does not list it")),
-    }
-}
-
-fn set_timeout(device: &File, wanted: Duration) -> io::Result<Duration> {
-    let (mut info, mut seconds) = (Info::default(), wanted.as_secs().clamp(1, 3600) as libc::c_int);
-    // SAFETY: WDIOC_GETSUPPORT writes one `watchdog_info`, whose size is that of `info`.
-    let known =
-        unsafe { libc::ioctl(device.as_raw_fd(), opcode::read::<Info>(b'W', 0) as _, &mut info) };
-    if known != 0 || info[0] & WDIOF_SETTIMEOUT == 0 || info[0] & WDIOF_MAGICCLOSE == 0 {
-        return Err(io::Error::other("its driver lacks magic close, or a timeout that can be set"));
-    }
-    let request = opcode::read_write::<libc::c_int>(b'W', 6);
-    // SAFETY: WDIOC_SETTIMEOUT reads one int, and writes the timeout that the hardware has taken back to it.
-    match unsafe { libc::ioctl(device.as_raw_fd(), request as _, &mut seconds) } {
-        0 => Ok(Duration::from_secs(seconds.unsigned_abs().into())),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::{io::Read, os::unix::net::UnixListener};
+    use std::{fs, io::Read, os::unix::net::UnixListener};
 
     use super::*;
 
@@ -262,7 +213,7 @@ mod tests {
         let mut watchdog = Watchdog::new(None);
         watchdog.configure(Kind::Device(file.path().into()), TIMEOUT);
         assert!(!watchdog.follow(Order::Off));
-        assert!(watchdog.timeout().unwrap_err().contains("modprobe softdog"));
+        assert!(watchdog.timeout().unwrap_err().contains("it is no device"));
         assert!(fs::read(&file).unwrap().is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! Starts the protected VMs again that the host's last shutdown has stopped.
+//! Starts the protected VMs again that the host's last shutdown has stopped, or a [power cut](super::running).
 //!
 //! A VM stays on the list until its start has been tried, so another reboot while it is held forgets nothing.
 
@@ -56,6 +56,11 @@ fn change(path: &Path, change: impl FnOnce(&mut Interrupted)) -> io::Result<Inte
     Ok(list)
 }
 
+/// Blocks.
+pub(super) fn add(state_dir: &Path, vms: BTreeMap<VmId, String>) -> io::Result<()> {
+    change(&path(state_dir), |it| it.vms.extend(vms)).map(drop)
+}
+
 impl Replication {
     /// These VMs were running when the shutdown began. Gives those that are dealt with: the hypervisor may not answer yet.
     pub(super) async fn note_interrupted(
@@ -82,8 +87,8 @@ impl Replication {
         if owed.is_empty() {
             return noted;
         }
-        let path = path(&client.config().state_dir);
-        if let Err(why) = files::blocking(move || change(&path, |it| it.vms.extend(owed))).await {
+        let state_dir = client.config().state_dir.clone();
+        if let Err(why) = files::blocking(move || add(&state_dir, owed)).await {
             let text = problem!(
                 VmHeld,
                 "cannot store which VMs were running ({why}); after the boot, start those without autostart by hand"

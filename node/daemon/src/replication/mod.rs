@@ -16,6 +16,7 @@ mod rebalance;
 mod relay;
 mod report;
 mod rounds;
+mod running;
 mod schedule;
 mod sessions;
 mod shutdown;
@@ -81,7 +82,12 @@ impl Replication {
     /// Returns only if a bug has ended one of its loops.
     pub(crate) async fn run(&self, client: &Client) {
         let (local, shutdown) = (&self.local, async {
-            tokio::join!(self.start_interrupted(client), self.follow_shutdown(client));
+            let running = self.open_running(client).await;
+            tokio::join!(
+                self.start_interrupted(client),
+                self.follow_running(client, running),
+                self.follow_shutdown(client)
+            );
         });
         let ended = tokio::select! {
             () = shutdown => "shutdown",

@@ -39,6 +39,15 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         vms.filter(|vm| self.polling(*vm).is_some_and(|it| it.terms.needs_evidence))
     }
 
+    /// The hosts that such a takeover excuses, and that another host still reaches.
+    pub(crate) fn reached(&self) -> impl Iterator<Item = NodeId> {
+        let polls = self.unattended().filter_map(|vm| self.state.asking.get(&vm));
+        polls.flat_map(|it| it.objections.values()).filter_map(|it| match it {
+            Objection::Reaches(host) => Some(*host),
+            _ => None,
+        })
+    }
+
     /// The hosts that an operator has confirmed not to recover the VM, while the takeover here needs that.
     pub(crate) fn waived(&self, now: Instant, vm: VmId) -> BTreeSet<NodeId> {
         let ordered = self.polling(vm).filter(|it| !it.is_automatic && !it.terms.needs_evidence);
@@ -120,6 +129,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         // A removed host has nobody to ask, and the VM may have gone on to any member.
         if self.state.facts.is_removed && !terms.runs_nowhere {
             return Err(Refusal::Removed);
+        }
+        if terms.needs_evidence && self.leases.settings().active(vm).is_none() {
+            return Err(Refusal::NotReady);
         }
         self.check_compatible(vm)?;
         let (excused, name) = (self.excused(now, vm, terms), |host| self.host_name(vm, host));

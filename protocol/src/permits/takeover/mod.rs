@@ -90,6 +90,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             || self.stored(vm).is_some_and(|it| it.recovering.is_some())
     }
 
+    pub(crate) fn can_take_over(&self) -> bool {
+        self.is_ready() && self.host.journal_fault_text().is_none()
+    }
+
     fn polling(&self, vm: VmId) -> Option<&Takeover> {
         match self.state.attempts.get(&vm)? {
             Attempt::Polling(takeover) => Some(takeover),
@@ -185,7 +189,7 @@ impl Permits<'_, &mut State> {
         cause: Cause,
         terms: Terms,
     ) -> Result<&mut Takeover, Refusal> {
-        if !self.is_ready() || self.host.journal_fault_text().is_some() {
+        if !self.can_take_over() {
             return Err(Refusal::NotReady);
         }
         let is_automatic =

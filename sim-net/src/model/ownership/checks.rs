@@ -43,6 +43,12 @@ pub enum Rule {
     OnlyOptedIn,
     /// A guard that reaches the arbiter stops no guest.
     NoNeedlessStop,
+    /// A VM that is armed is recovered when its host is lost.
+    ArmedIsRecovered,
+    /// A VM that has been unarmed for a few leases depends on none.
+    NoNeedlessLease,
+    /// With one fault left, an opted-in VM runs, unless the host beyond that fault may have it.
+    RunsWithOneFault,
 }
 
 impl Rule {
@@ -63,6 +69,9 @@ impl Rule {
             Self::FencesOnlyFailed => "only a failed host is powered off, and by its own site",
             Self::OnlyOptedIn => "failover leaves a VM alone that is paused or only reports",
             Self::NoNeedlessStop => "a guard that reaches the arbiter stops no guest",
+            Self::ArmedIsRecovered => "an armed VM is recovered",
+            Self::NoNeedlessLease => "an unarmed VM depends on no lease",
+            Self::RunsWithOneFault => "with one fault left, the VM runs",
             Self::RunsAgain => "after healing, a recoverable VM runs once and is protected",
         }
     }
@@ -107,6 +116,9 @@ pub(super) enum Mark {
     Missed,
     Reported,
     Withdrawn,
+    Released,
+    Resumed,
+    ArmedAndRecovered,
 }
 
 impl Mark {
@@ -146,6 +158,9 @@ impl Mark {
             Self::Reset => "leases: host reset by its watchdog",
             Self::ExcusedAlive => "leases: host with power excused by a lapse",
             Self::GuardRefused => "leases: start refused by the guard",
+            Self::Released => "leases: promise of an unarmed VM withdrawn",
+            Self::Resumed => "leases: permit kept through a lapse",
+            Self::ArmedAndRecovered => "leases: armed VM recovered",
             Self::TooOld => "leases: data too old",
             Self::Missed => "leases: claim refused by the arbiter",
             Self::Reported => "leases: failover only reported",

@@ -1,10 +1,13 @@
 //! All that a task can ask the event loop to change in the protocol, beside its inputs.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use lifeboat_protocol::{
     Input, Instant, MoveId, Node, NodeId, VmId,
-    failover::Shutdown,
+    failover::{Plan, Shutdown},
     input::ArrivalEvent,
     leases::{Answer, Finding, Grantor, Inquiry, List, Report, Version, Wishes},
     membership::Liveness,
@@ -96,6 +99,15 @@ changes! { |node, now, calls|
     }
     ArbiterAnswered: fn arbiter_answered(from: NodeId, finding: Finding) -> () {
         node.arbiter_answered(now, from, finding)
+    }
+    ArbiterRefused: fn arbiter_refused(why: String) -> () {
+        node.arbiter_refused(why)
+    }
+    SetFailoverPlans: fn set_failover_plans(plans: BTreeMap<VmId, Plan>) -> () {
+        node.set_failover_plans(now, plans)
+    }
+    SetFenceAgents: fn set_fence_agents(agents: BTreeMap<NodeId, BTreeSet<NodeId>>) -> () {
+        node.set_fence_agents(agents)
     }
     IntendFailover: fn intend_failover(vm: VmId, data_age: Option<Duration>) -> () {
         node.intend_failover(now, vm, data_age)

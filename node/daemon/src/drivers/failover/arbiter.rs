@@ -3,17 +3,21 @@
 use std::time::Duration;
 
 use lifeboat_protocol::{
+    NodeId,
     leases::{Finding, Inquiry},
     output::NoticeKind,
 };
 use tokio::time::{Instant, timeout};
 
-use super::{Driver, Setup, Topic};
+use super::{Driver, Setup, Topic, relayed};
 use crate::{
-    config::failover::{Arbiter, arbiter_id},
+    config::{
+        failover::{Arbiter, arbiter_id},
+        members::Key,
+    },
     drivers::membership::{Reply, Request, Roster},
     guard::{Contact, connect},
-    problem,
+    legible, problem,
 };
 
 const GAP: Duration = Duration::from_millis(100);
@@ -65,14 +69,28 @@ impl Driver {
         &self,
         setup: &Setup,
         arbiter: Arbiter,
-        inquiry: Inquiry,
+        mut inquiry: Inquiry,
     ) -> Result<Finding, String> {
         let contact = Contact { key: arbiter.key, addresses: vec![arbiter.address] };
+        relayed::sign(&self.identity, &mut inquiry.messages);
         let request =
             Request::Inquiry { inquiry, roster: Roster::new(&setup.config, &setup.former) };
         match connect(&self.endpoint, &contact).await?.call(&request).await {
-            Ok(Reply::Finding(finding)) => Ok(finding),
-            Ok(Reply::Refused(why)) => Err(why),
+            Ok(Reply::Finding(mut finding)) => {
+                let config = &setup.config;
+                let key_of = |id| {
+                    config
+                        .other_nodes()
+                        .find(|it| NodeId::of(&it.name) == id)
+                        .map(|it| Key(it.peer))
+                };
+                relayed::verify(NodeId::of(&config.name), key_of, &mut finding.messages);
+                Ok(finding)
+            }
+            Ok(Reply::Refused(why)) => {
+                self.decider.arbiter_refused(legible::name(&why)).await;
+                Err(why)
+            }
             Ok(_) => Err("an unexpected answer".into()),
             Err(error) => Err(error.to_string()),
         }

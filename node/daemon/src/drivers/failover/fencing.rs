@@ -42,6 +42,14 @@ impl Driver {
         lock(&self.fencing.off).retain(|it| !hosts.contains(it));
     }
 
+    /// Whether the kernel of a host answers, so that no agent would power it off.
+    pub(crate) async fn has_kernel(&self, host: &str) -> bool {
+        match self.setup().config.node(host) {
+            Some(node) => has_kernel(node).await,
+            None => false,
+        }
+    }
+
     /// Returns the milliseconds from the call until the host was confirmed to be off.
     pub(crate) async fn fence(&self, asker: &str, host: &str) -> Result<u64, String> {
         let (began, setup, id) = (Instant::now(), self.setup(), NodeId::of(host));

@@ -6,6 +6,7 @@ mod arbiter;
 mod fencing;
 mod grants;
 mod leases;
+mod relayed;
 mod shutdowns;
 
 use std::{
@@ -45,6 +46,7 @@ pub(crate) enum Topic {
 
 pub(crate) struct Driver {
     decider: Decider,
+    identity: NodeIdentity,
     endpoint: Endpoint,
     setup: watch::Sender<Setup>,
     notices: UnboundedSender<Notice>,
@@ -73,9 +75,11 @@ impl Driver {
         node.set_lease_report(super::clock::now(), leases::stored(config)?, false);
         let setup =
             Setup { config: Arc::clone(config), failover: Arc::new(failover), former: Vec::new() };
+        let identity = NodeIdentity::load(&config.key_file)?;
         Ok(Arc::new(Self {
             decider,
-            endpoint: Endpoint::new(NodeIdentity::load(&config.key_file)?.keypair().clone())?,
+            endpoint: Endpoint::new(identity.keypair().clone())?,
+            identity,
             setup: watch::Sender::new(setup),
             notices,
             problems: Mutex::default(),

@@ -5,6 +5,8 @@
 //! evidence again.
 
 mod fence_agents;
+mod forecast;
+mod plan;
 mod status;
 
 use std::{
@@ -15,23 +17,16 @@ use std::{
 
 use lifeboat_protocol::{
     Node, NodeId, VmId,
-    failover::{Obstacle, Stage, View},
+    failover::{Obstacle, Plan, Stage, View},
     output::NoticeKind,
 };
 use tokio::time::{Instant, sleep};
 
-use self::fence_agents::FenceAgents;
 pub(crate) use self::status::answer;
-use super::{
-    Recovery,
-    recover::{self, Takers},
-};
+use self::{fence_agents::FenceAgents, forecast::Forecast, plan::Loss};
+use super::{Recovery, recover};
 use crate::{
-    api::{
-        answer::Refusal,
-        failover::State,
-        replicas::{RecoveryInfo, RecoveryOutcome},
-    },
+    api::{answer::Refusal, failover::State},
     drivers::{
         failover::Topic, hypervisor::convert, lock, requests::Client, standby::snapshot::Snapshot,
     },
@@ -51,8 +46,7 @@ const ATTEMPTS: u32 = 5;
 /// What this host knows of a lost VM beyond its stage.
 #[derive(Default)]
 struct Lost {
-    /// Why the last plan would not recover it.
-    refusal: Option<String>,
+    plan: Option<Plan>,
     /// `None` unless a host is being fenced. An error says why no agent has confirmed.
     fencing: Option<Result<(), String>>,
     /// How often in a row its operation could not be started, and the last reason.
@@ -65,6 +59,13 @@ struct Lost {
     told: BTreeSet<State>,
 }
 
+impl Lost {
+    /// Why the last plan would not recover it.
+    fn refusal(&self) -> Option<&str> {
+        if let Some(Plan::Refused(why)) = &self.plan { Some(why) } else { None }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Losses(Mutex<BTreeMap<VmId, Lost>>);
 
@@ -72,6 +73,7 @@ struct Watch {
     recovery: Arc<Recovery>,
     client: Arc<Client>,
     agents: FenceAgents,
+    forecast: Forecast,
     planned_at: Option<Instant>,
     unarmed_since: Option<Instant>,
 }
@@ -81,6 +83,7 @@ pub(crate) async fn run(recovery: Arc<Recovery>, client: Arc<Client>) {
         recovery,
         client,
         agents: FenceAgents::default(),
+        forecast: Forecast::default(),
         planned_at: None,
         unarmed_since: None,
     };
@@ -93,11 +96,7 @@ pub(crate) async fn run(recovery: Arc<Recovery>, client: Arc<Client>) {
 
 /// Whether its recovery is worth a plan.
 fn is_due(view: &View) -> bool {
-    use Obstacle::{Alive, Paused, Removed};
-    !matches!(
-        view.stage,
-        None | Some(Stage::Watching(_) | Stage::Lost(Some(Paused | Alive(_) | Removed(_))))
-    )
+    !matches!(view.stage, None | Some(Stage::Watching(_) | Stage::Lost(Some(Obstacle::Paused))))
 }
 
 impl Watch {
@@ -113,6 +112,14 @@ impl Watch {
             self.declare_intents(&views, &due).await;
             self.planned_at = Some(Instant::now());
         }
+        let mut plans =
+            self.forecast.review(&self.recovery, &self.client, &views, due.is_empty()).await;
+        plans.extend(
+            lock(&self.recovery.losses.0)
+                .iter()
+                .filter_map(|(vm, it)| Some((*vm, it.plan.clone()?))),
+        );
+        self.recovery.local.decider.set_failover_plans(plans).await;
         let fencing = self.agents.review(&self.recovery.local, &self.client).await;
         lock(&self.recovery.losses.0).values_mut().for_each(|it| it.fencing.clone_from(&fencing));
         self.act(&views).await;
@@ -126,23 +133,16 @@ impl Watch {
 
     async fn declare_intents(&self, views: &[View], due: &BTreeSet<VmId>) {
         let (seen, decider) = (self.snapshot().await, &self.recovery.local.decider);
-        let takers = takers(&seen, views.iter().filter(|it| due.contains(&it.vm)));
-        let plan = recover::plan_unattended(&self.client, decider, &seen, &takers).await;
-        for &vm in due {
-            let info = plan.as_ref().map(|all| all.iter().find(|it| it.id == vm.to_string()));
-            let refusal = match info {
-                Ok(Some(info)) if info.outcome == RecoveryOutcome::Planned && info.starts => {
-                    if info.to.as_ref() == Some(&seen.me) {
-                        // The plan rounds down.
-                        let age = info.data_age_s.map(|it| Duration::from_secs(it + 1));
-                        decider.intend_failover(vm, age).await;
-                    }
-                    None
-                }
-                Ok(info) => Some(info.map_or("it is not in the plan".into(), why_not)),
-                Err(why) => Some(why.text.clone()),
-            };
-            lock(&self.recovery.losses.0).entry(vm).or_default().refusal = refusal;
+        let views = Vec::from_iter(views.iter().filter(|it| due.contains(&it.vm)));
+        for (vm, mut plan) in plan::make(&self.client, decider, &seen, &views, Loss::Real).await {
+            // Without an intent, the arbiter soon lets the owner have its lease again.
+            if lock(&self.recovery.losses.0).get(&vm).is_some_and(|it| it.attempts >= ATTEMPTS) {
+                plan = Plan::Refused("its recovery has failed several times".into());
+            }
+            if let Plan::Here(data_age) = plan {
+                decider.intend_failover(vm, data_age).await;
+            }
+            lock(&self.recovery.losses.0).entry(vm).or_default().plan = Some(plan);
         }
     }
 
@@ -173,7 +173,7 @@ impl Watch {
                 && is_turn
                 && is_rested
                 && lost.attempts < ATTEMPTS
-                && lost.refusal.is_none()
+                && lost.refusal().is_none()
             {
                 lost.attempted_at = Some(Instant::now());
                 starts.insert(view.vm);
@@ -188,7 +188,8 @@ impl Watch {
         }
         let seen = self.snapshot().await;
         let is_lost = |it: &&View| seen.silent().any(|host| Some(NodeId::of(host)) == it.owner);
-        let takers = takers(&seen, views.iter().filter(acts).filter(is_lost));
+        let takers =
+            plan::takers(&seen, &Vec::from_iter(views.iter().filter(acts).filter(is_lost)));
         let reasons = Vec::from_iter(reasons).join("; ");
         let announce = || {
             let mut is_new = false;
@@ -269,28 +270,13 @@ impl Watch {
         let unarmed = first(State::Unarmed);
         self.unarmed_since =
             unarmed.as_ref().map(|_| self.unarmed_since.unwrap_or_else(Instant::now));
-        // Each change of owner or of the replica's host disarms it for a moment.
-        let is_lasting = self
-            .unarmed_since
-            .is_some_and(|at| at.elapsed() >= driver.setup().failover.settings.lease);
-        driver.show(Topic::Unarmed, unarmed.filter(|_| is_lasting));
+        // Each change of owner or of the replica's host disarms it for a moment. An unreachable host may stay so.
+        let setup = driver.setup();
+        let is_lasting =
+            self.unarmed_since.is_some_and(|at| at.elapsed() >= setup.failover.settings.lease);
+        let is_urgent = views.iter().any(|it| it.awaits_host);
+        driver.show(Topic::Unarmed, unarmed.filter(|_| is_lasting || is_urgent));
     }
-}
-
-fn takers<'a>(seen: &Snapshot, views: impl Iterator<Item = &'a View>) -> Takers {
-    let names = |it: &View| {
-        seen.hosts
-            .iter()
-            .filter(|host| it.takers.contains(&host.id))
-            .map(|host| host.name.clone())
-            .collect()
-    };
-    views.map(|it| (convert::hypervisor_id(it.vm), names(it))).collect()
-}
-
-fn why_not(info: &RecoveryInfo) -> String {
-    let reasons = Vec::from_iter(info.reasons.iter().map(|it| it.text.as_str()));
-    if reasons.is_empty() { "it was shut off".into() } else { reasons.join("; ") }
 }
 
 fn blocked(host: &str, why: impl std::fmt::Display) -> Problem {

@@ -1,27 +1,28 @@
 //! Says whether each VM's failover is armed. Only the hosts that could recover a VM know that, so all are asked.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures::future::join_all;
 use lifeboat_protocol::{
-    Node, VmId,
+    Node, NodeId, VmId,
     failover::{Obstacle, Stage},
     leases::OptIn,
-    time::milliseconds,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{super::Recovery, ATTEMPTS, Lost, blocked};
+use super::{super::Recovery, Lost, blocked};
 use crate::{
     api::failover::{FailoverHost, FailoverRequest, FailoverVm, Failovers, State},
     drivers::{
         failover::Topic,
-        hypervisor::convert,
         lock,
         requests::Client,
         standby::{Request, WORK_WITHIN, ask, snapshot::Snapshot},
     },
-    legible, problem,
+    problem,
     problem::Problem,
 };
 
@@ -31,7 +32,7 @@ const NO_OWNER: &str = "no host has it; if it was deleted, run `lifeboat failove
 /// The response to [`Request::Failover`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct Report {
-    host: FailoverHost,
+    pub(super) host: FailoverHost,
     vms: Vec<FailoverVm>,
 }
 
@@ -62,92 +63,60 @@ fn describe(node: &Node, vm: VmId, choice: &OptIn) -> FailoverVm {
     }
 }
 
-/// `age_ms`: that of the replica here, if there is one. An error says why that is unknown.
-fn judge(
-    vm: &FailoverVm,
-    stage: Stage,
-    lost: Option<&Lost>,
-    age_ms: Result<Option<Option<u64>>, &str>,
-) -> (State, Option<Problem>) {
+/// Puts the protocol's stage into words. For a lost VM, it adds how far this host has got.
+fn state(vm: &FailoverVm, stage: Stage, lost: Option<&Lost>) -> (State, Option<Problem>) {
     let waits = |why: &dyn std::fmt::Display| {
         (State::Blocked, Some(blocked(vm.host.as_deref().unwrap_or_default(), why)))
     };
     let works = |why: Option<String>| (State::Recovering, why.map(Problem::other));
-    let (refusal, fencing) =
-        lost.map(|it| (it.refusal.as_ref(), it.fencing.as_ref())).unwrap_or_default();
-    match (stage, age_ms) {
-        (Stage::Watching(Some(Obstacle::Paused)) | Stage::Lost(Some(Obstacle::Paused)), _) => {
+    let (refusal, fencing) = lost.map(|it| (it.refusal(), it.fencing.as_ref())).unwrap_or_default();
+    match stage {
+        Stage::Watching(Some(Obstacle::Paused)) | Stage::Lost(Some(Obstacle::Paused)) => {
             (State::Paused, None)
         }
         _ if vm.host.is_none() => unarmed(NO_OWNER),
-        (Stage::Watching(Some(why)) | Stage::Lost(Some(why @ Obstacle::Alive(_))), _) => {
-            unarmed(why)
-        }
-        (Stage::Watching(None), Err(why)) => {
-            unarmed(format_args!("its replica cannot be checked: {why}"))
-        }
-        (Stage::Watching(None), Ok(Some(None))) => {
-            unarmed("its replica has no recovery point yet; wait for the first copy")
-        }
-        (Stage::Watching(None), Ok(Some(Some(age_ms)))) if age_ms / 1000 > vm.max_data_loss_s => {
-            unarmed(format_args!(
-                "its replica is {} s old, which is over its limit; see `lifeboat replicas`",
-                age_ms / 1000
-            ))
-        }
-        (Stage::Watching(None), _) if vm.report_only => (State::Reporting, None),
-        (Stage::Watching(None), _) => (State::Armed, None),
-        _ if let Some(why) = refusal => waits(why),
+        Stage::Watching(Some(why)) => unarmed(why),
+        Stage::Watching(None) if vm.report_only => (State::Reporting, None),
+        Stage::Watching(None) => (State::Armed, None),
+        _ if let Some(why) = refusal => waits(&why),
         // A single failure may only mean that another host was faster.
         _ if let Some((2.., why)) = lost.and_then(|it| it.unstarted.as_ref()) => waits(why),
-        _ if lost.is_some_and(|it| it.attempts >= ATTEMPTS) => {
-            waits(&"its recovery has failed several times")
-        }
-        (Stage::Lost(Some(why @ Obstacle::Waiting(_))), _) => works(Some(why.to_string())),
-        (Stage::Lost(Some(why)), _) if let Some(Err(failure)) = fencing => {
+        Stage::Lost(Some(why @ Obstacle::Waiting(_))) => works(Some(why.to_string())),
+        Stage::Lost(Some(why)) if let Some(Err(failure)) = fencing => {
             waits(&format_args!("{why}; {failure}"))
         }
-        (Stage::Lost(Some(_)), _) if fencing.is_some() => works(None),
-        (Stage::Lost(Some(why)), _) => waits(&why),
+        Stage::Lost(Some(_)) if fencing.is_some() => works(None),
+        Stage::Lost(Some(why)) => waits(&why),
         _ => works(None),
     }
 }
 
-/// The VMs that this host could recover, and those of its own that no host could.
+/// The VMs that no other host would recover in place of this one, and those of its own that no reachable host could.
 pub(super) async fn own_vms(recovery: &Recovery) -> Vec<(VmId, FailoverVm)> {
-    let list = |node: &Node, now| {
-        let views = node.failover_views(now).into_iter();
-        let own = views
-            .filter(|it| it.stage.is_some() || it.takers.is_empty() && it.owner == Some(node.id()));
+    let reachable = BTreeSet::from_iter(recovery.local.reachable().iter().map(|it| NodeId::of(it)));
+    let list = move |node: &Node, now| {
+        let own = node.failover_views(now).into_iter().filter(|it| match &it.stage {
+            Some(Stage::Watching(why) | Stage::Lost(why)) => {
+                !matches!(why, Some(Obstacle::Elsewhere(_)))
+            }
+            Some(_) => true,
+            None => it.owner == Some(node.id()) && it.takers.is_disjoint(&reachable),
+        });
         Vec::from_iter(own.map(|it| {
             let mut vm = describe(node, it.vm, &node.failover_settings().vms[&it.vm]);
             vm.to = it.stage.as_ref().map(|_| node.directory().name(node.id()));
-            (it.vm, vm, it.stage, node.loss_after_shutdown(it.vm))
+            (it.vm, vm, it.stage)
         }))
     };
     let all = recovery.local.decider.read(list).await;
-    let replicas =
-        if all.is_empty() { Ok(Vec::new()) } else { recovery.local.driver().replicas().await };
-    let blockers = BTreeMap::from_iter(replicas.iter().flatten().filter_map(|replica| {
-        let blocker = replica.findings.iter().find(|it| it.blocks)?;
-        Some((convert::vm_id(replica.vm), legible::name(&blocker.to_string())))
-    }));
-    let ages = replicas.map_err(|why| why.to_string()).map(|all| {
-        BTreeMap::from_iter(all.into_iter().map(|it| (convert::vm_id(it.vm), it.age_ms)))
-    });
     let losses = lock(&recovery.losses.0);
-    let judged = all.into_iter().map(|(id, mut vm, stage, loss)| {
+    let described = all.into_iter().map(|(id, mut vm, stage)| {
         if let Some(stage) = stage {
-            let lacks = |age_ms: &Option<u64>| age_ms.map(|it| loss.map_or(it, milliseconds));
-            let age_ms = ages.as_ref().map(|it| it.get(&id).map(lacks)).map_err(String::as_str);
-            (vm.state, vm.problem) = judge(&vm, stage, losses.get(&id), age_ms);
-            if let Some(why) = blockers.get(&id).filter(|_| vm.state == State::Armed) {
-                (vm.state, vm.problem) = unarmed(why);
-            }
+            (vm.state, vm.problem) = state(&vm, stage, losses.get(&id));
         }
         (id, vm)
     });
-    judged.collect()
+    described.collect()
 }
 
 impl Recovery {
@@ -181,6 +150,15 @@ async fn own_report(recovery: &Recovery, tests_agents: bool) -> Report {
     Report { host, vms: own_vms(recovery).await.into_iter().map(|(_, it)| it).collect() }
 }
 
+/// Those of the hosts that answer.
+pub(super) async fn reports(client: &Client, seen: &Snapshot, tests_agents: bool) -> Vec<Report> {
+    let within = if tests_agents { WORK_WITHIN } else { LISTED_WITHIN };
+    let reports = seen
+        .reachable()
+        .map(|it| ask::<Report>(client, &it.name, Request::Failover { tests_agents }, within));
+    join_all(reports).await.into_iter().flatten().collect()
+}
+
 pub(crate) async fn answer(
     recovery: &Recovery,
     client: &Client,
@@ -201,12 +179,8 @@ pub(crate) async fn answer(
     if all.vms.is_empty() && !always && !tests_agents {
         return all;
     }
-    let within = if tests_agents { WORK_WITHIN } else { LISTED_WITHIN };
-    let reports = seen
-        .reachable()
-        .map(|it| ask::<Report>(client, &it.name, Request::Failover { tests_agents }, within));
     let (hosts, vms): (Vec<_>, Vec<_>) =
-        join_all(reports).await.into_iter().flatten().map(|it| (it.host, it.vms)).unzip();
+        reports(client, seen, tests_agents).await.into_iter().map(|it| (it.host, it.vms)).unzip();
     let names = seen.hosts.iter().map(|it| it.name.clone());
     all.unreachable = names.filter(|name| hosts.iter().all(|it| it.name != *name)).collect();
     let site_of = |host: &Option<String>| Some(&seen.host(host.as_ref()?)?.site);
@@ -223,18 +197,6 @@ pub(crate) async fn answer(
             |it: &FailoverVm| (it.fence_only, it.report_only) == (vm.fence_only, vm.report_only);
         if let Some(it) = best.remove(&vm.id).filter(|it| !all.paused && is_current(it)) {
             (vm.state, vm.problem, vm.to) = (it.state, it.problem, it.to);
-        }
-        let site = site_of(&vm.host);
-        let can_fence = |it: &FailoverHost| {
-            Some(&it.site) == site && vm.host.iter().any(|host| it.fences.contains(host))
-        };
-        if vm.fence_only
-            && matches!(vm.state, State::Armed | State::Reporting)
-            && !hosts.iter().any(can_fence)
-        {
-            (vm.state, vm.problem) = unarmed(
-                "no host of its site has a working fence agent for its host; check the [[fence]] entries with `lifeboat doctor`",
-            );
         }
     }
     all.vms.sort_by(|one, other| one.name.cmp(&other.name));

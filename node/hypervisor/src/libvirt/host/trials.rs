@@ -34,7 +34,9 @@ pub(crate) enum Outcome {
     Started,
     /// With libvirt's reason.
     Refused(String),
-    /// The trial has failed for a reason that does not concern the VM.
+    /// libvirt has refused even an empty VM, with this reason.
+    StartsNothing(String),
+    /// The trial has failed for another reason that does not concern the VM.
     Inconclusive(String),
 }
 

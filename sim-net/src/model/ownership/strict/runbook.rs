@@ -104,21 +104,21 @@ impl World {
             && destination.into_iter().chain([source]).all(|it| !self[it].gate.allows_start())
     }
 
+    /// The other end of a host's open migration.
+    pub(super) fn migration_peer(&self, host: Name) -> Option<Name> {
+        let node = self[host].daemon.as_ref()?;
+        let source = node.arrivals().get(VM).map(|it| it.id.source);
+        source.or(node.departures().get(VM).map(|it| it.to)).map(Name::of)
+    }
+
     /// The commands that the runbook, or a message of this host, names.
     fn advice(&self, host: Name) -> Vec<Command> {
         let (one, mut commands) = (&self[host], Vec::new());
         let (fence, is_down) = (one.gate.published.clone().flatten(), self.running().is_empty());
-        let peer = one.daemon.as_ref().and_then(|node| {
-            node.arrivals()
-                .get(VM)
-                .map(|it| it.id.source)
-                .or(node.departures().get(VM).map(|it| it.to))
-        });
+        let peer = self.migration_peer(host);
         for code in self.codes(host) {
             commands.extend(match code {
-                Code::OrphanedCopy => {
-                    peer.map(|it| Command::Stop { host: Name::of(it), is_transient: false })
-                }
+                Code::OrphanedCopy => peer.map(|host| Command::Stop { host, is_transient: false }),
                 Code::AwaitingCommit | Code::HandoverUnconfirmed => {
                     Some(Command::DeclareDead(host))
                 }
@@ -128,7 +128,7 @@ impl World {
                 Code::CommitWithheld if one.asks(|node| node.arrivals().get(VM).is_some()) => {
                     Some(Command::Undefine(host))
                 }
-                Code::CopyLost if is_down && self.is_refused_at_both(host, peer.map(Name::of)) => {
+                Code::CopyLost if is_down && self.is_refused_at_both(host, peer) => {
                     Some(Command::Unfence(host))
                 }
                 _ => None,

@@ -490,6 +490,14 @@ impl World {
         self[host].is_removed || self.spec().host(host).member != Some(member)
     }
 
+    /// Whether a host's record has an open seat of a journal that is lost.
+    pub(super) fn knows_lost_seat(&self, host: Name) -> bool {
+        let Some(spec) = self.strict.as_ref().map(|it| &it.spec) else { return false };
+        let member = |host| spec.hosts.get(&Name::of(host)).and_then(|it| it.member);
+        let seats = spec.hosts.get(&host).map(|it| it.view.open()).unwrap_or_default();
+        seats.into_iter().any(|(it, _)| member(it.host) != Some(it))
+    }
+
     /// Every host that could take the VM over must know the member that gets a seat.
     fn check_known(
         &mut self,

@@ -395,7 +395,10 @@ impl Facts<'_> {
         let time_to_service_ms = time_to_service_ms.filter(|_| copied.is_none());
         let is_loss = |it: &&Problem| it.code_name().is_some_and(|code| LOSSES.contains(&code));
         let is_unwritable = |it: &&Problem| it.code == Code::StorageUnwritable;
-        let untried = plan.warnings.iter().find(|it| it.code_name() == Some("boot-untried"));
+        let untried = plan
+            .warnings
+            .iter()
+            .find(|it| matches!(it.code_name(), Some("boot-untried" | "boot-failed")));
         let is_orphan =
             data_loss_s.is_some() && replica.is_none_or(|it| it.state == ReplicaState::Detached);
         let orphan = is_orphan.then(|| {

@@ -31,7 +31,7 @@ use crate::{
         api::{failure::Failure, xml},
         host::{
             Host,
-            trials::{Key, Outcome, Patience, Work},
+            trials::{self, Key, Outcome, Patience, Work},
         },
         needs::{self, Manifest, machine, platform::Part, variables},
         records::replica::{Held, Point},
@@ -63,6 +63,16 @@ pub(super) fn check(
     match outcome {
         Some(Outcome::Inconclusive(why)) => {
             untried(&format!(": {why}"), "correct that, or run `lifeboat recover --test`")
+        }
+        // A hook of the site may refuse only trials, so a recovery goes ahead.
+        Some(Outcome::StartsNothing(why)) => {
+            let problem =
+                format!("libvirt on {} cannot start even an empty VM: {why}", host.settings().host);
+            Some(Finding::warning(
+                trials::CODE,
+                problem,
+                "repair libvirt or QEMU there, or let its hooks admit lifeboat-trial",
+            ))
         }
         Some(outcome) => refusal(host, outcome),
         None => untried(" yet", "it will do so shortly"),

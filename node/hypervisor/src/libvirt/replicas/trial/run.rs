@@ -43,7 +43,9 @@ impl Trial {
         let Err(refusal) = self.start(&connection, &self.blueprint)? else {
             return Ok(Outcome::Started);
         };
-        self.start(&connection, &self.control)??;
+        if let Err(why) = self.start(&connection, &self.control)? {
+            return Ok(Outcome::StartsNothing(why.to_string()));
+        }
         // Somebody may have stopped the first, or the host may have been short of something for a moment.
         Ok(match self.start(&connection, &self.blueprint)? {
             Ok(()) => Outcome::Started,

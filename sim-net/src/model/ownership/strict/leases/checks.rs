@@ -36,7 +36,7 @@ pub(super) struct Watch {
     /// The last times at which its daemon was out of order, and at which its guard could not renew at the arbiter.
     failed_at: Instant,
     unserved_at: Instant,
-    /// The last time at which its settings let failover act, or those of a host that is cut off from it.
+    /// The last time at which its settings let failover act.
     active_at: Instant,
     has_promised: bool,
     stage: String,
@@ -58,20 +58,13 @@ impl History {
 
 impl World {
     /// Whether the settings that have reached a host let failover act.
-    fn is_opted_in(&self, host: Name) -> bool {
+    pub(super) fn is_opted_in(&self, host: Name) -> bool {
         self.at(host).settings.as_ref().is_some_and(|(_, it)| {
             !it.is_paused && it.vms.get(&VM).is_some_and(|it| !it.reports_only)
         })
     }
 
-    /// Whether a host that still acts on earlier settings cannot reach this one. That host may rely on this one's
-    /// promises, so the arbiter must not accept their withdrawal.
-    fn may_be_taken_for_lost(&self, host: Name) -> bool {
-        let is_cut = |it| self.is_cut(Some(it), Some(host)) || self.is_cut(Some(host), Some(it));
-        self.others(host).any(|it| self[it].daemon.is_some() && self.is_opted_in(it) && is_cut(it))
-    }
-
-    fn longest_lease(&self) -> Duration {
+    pub(super) fn longest_lease(&self) -> Duration {
         self.leases().history.longest_lease.max(self.leases().terms.lease)
     }
 
@@ -92,8 +85,7 @@ impl World {
                 .is_some_and(|it| it.standing().all(|it| self.reaches_arbiter(host, it.arbiter)));
         let is_bound = holder.is_some_and(|it| it.standing().next().is_some());
         let awaits_copy = matches!(one.domain, None | Some(Copy::Incoming)) || one.runs();
-        let (runs, is_active) =
-            (one.runs(), self.is_opted_in(host) || self.may_be_taken_for_lost(host));
+        let (runs, is_active) = (one.runs(), self.is_opted_in(host));
         let leases = self.leases_mut();
         let watch = &mut leases.hosts[host as usize].watch;
         let times = [
@@ -161,7 +153,7 @@ impl World {
             return false;
         }
         let mut holder = self.at(host).guard.next_holder();
-        holder.review(self.clock(host), Some(self.leases().terms.watchdog));
+        holder.review(self.clock(host), Some(self.leases().terms.watchdog), &[].into());
         if !holder.must_stop(VM) {
             return false;
         }

@@ -1,11 +1,15 @@
 //! What the daemon does for failover. Every decision is the node's.
 
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use lifeboat_protocol::{
-    failover::{Evidence, Obstacle, Stage},
+    NodeId,
+    failover::{Evidence, Obstacle, Plan, Stage},
     leases::Report,
-    ownership::RecoveryOrder,
+    ownership::{RecoveryOrder, trace},
     vm::Copy,
 };
 
@@ -19,6 +23,8 @@ use super::{
     Fault, Flaw,
 };
 
+/// Two rounds.
+const STALE_AFTER: Duration = Duration::from_secs(8);
 /// After a fence agent's last confirmation.
 const STAYS_OFF_FOR: Duration = Duration::from_secs(10);
 
@@ -55,15 +61,37 @@ impl World {
 
     fn give_report(&mut self, host: Name, report: Report, answers_wishes: bool) {
         let (now, lapse) = (self.clock(host), report.lapsed_at(VM));
-        if lapse != self.at(host).lapse {
-            self.log(|_| format!("  {host:?} hears of a lapse"));
+        let was_suspended = self[host].asks(|node| node.is_suspended(VM));
+        if answers_wishes {
+            self.follow_lapse(host);
+        }
+        self.call(host, |node| node.set_lease_report(now, report, answers_wishes));
+        self.follow_lapse(host);
+        if was_suspended
+            && lapse == self.at(host).lapse
+            && self[host].asks(|it| it.is_leased(now, VM))
+        {
+            self.audit.mark(Mark::Resumed);
+        }
+    }
+
+    /// A lapse is a power cut for the specification, once the daemon has given up its permit for good.
+    fn follow_lapse(&mut self, host: Name) {
+        let Some(node) = &self[host].daemon else { return };
+        let lapse = node.lease_report().lapsed_at(VM);
+        let is_open = node.is_suspended(VM) || self.is_dropping_permit(host);
+        if lapse != self.at(host).lapse && !is_open {
+            self.log(|_| format!("  {host:?} takes its lapse for a power cut"));
             self.at_mut(host).lapse = lapse;
             if self.has_guest(host) {
                 self.rules().spec.linger(host);
             }
             self.rules().spec.power_cut(host);
         }
-        self.call(host, |node| node.set_lease_report(now, report, answers_wishes));
+    }
+
+    fn is_dropping_permit(&self, host: Name) -> bool {
+        self[host].strict.steps.iter().any(|(_, it)| it.action == trace::Action::DropPermit)
     }
 
     pub(super) fn exchange_wishes(&mut self, host: Name) -> Option<()> {
@@ -80,12 +108,42 @@ impl World {
             && self[host].domain.is_some_and(|it| it != Copy::Incoming)
     }
 
-    /// A migration's copy comes before a replica. Hosts that do not reach each other plan by themselves.
-    fn is_planned_target(&self, host: Name) -> bool {
+    /// A migration's copy comes before a replica, and a current replica before others. Hosts that do not reach each other plan by themselves.
+    fn plan(&self, host: Name, lost: &BTreeSet<NodeId>) -> Plan {
         let has_replica = |it: Name| self[it].replica.is_some() && self[it].domain.is_none();
         let hosts = self.names().filter(|it| *it == host || self.talks_to(host, *it));
+        let newest = self.names().map(|it| self.at(it).watch.replica_at).max().unwrap_or_default();
+        let is_stale = |it: Name| newest.since(self.at(it).watch.replica_at) > STALE_AFTER;
+        let hosts = hosts.filter(|it| !lost.contains(&it.id()));
         let able = hosts.filter(|it| self.has_migrated_copy(*it) || has_replica(*it));
-        able.min_by_key(|it| !self.has_migrated_copy(*it)) == Some(host)
+        match able.min_by_key(|it| (!self.has_migrated_copy(*it), is_stale(*it))) {
+            Some(target) if target == host => Plan::Here(self.data_age(host)),
+            Some(target) => Plan::Elsewhere(target.text().into()),
+            None => Plan::Refused("no host has a copy".into()),
+        }
+    }
+
+    /// An agent does not power off a host whose daemon is silent and whose kernel answers.
+    fn fence_agents(&self, host: Name) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
+        let work = self.leases().terms.has_fence_agents && !self.has_fault(Fault::AgentsFail);
+        let victims =
+            self.others(host).filter(|it| self.talks_to(host, *it) || !self.reaches(host, *it));
+        let all = || self.names().map(Name::id).collect();
+        victims.filter(|_| work).map(|it| (it.id(), all())).collect()
+    }
+
+    /// Returns whether this host would recover the VM.
+    fn plan_failover(&mut self, host: Name) -> Option<bool> {
+        let (now, agents) = (self.clock(host), self.fence_agents(host));
+        let view = self[host].daemon.as_ref()?.failover_views(now).pop()?;
+        let is_watching = matches!(view.stage?, Stage::Watching(_));
+        let plan = self.plan(host, &if is_watching { view.assumed_lost } else { BTreeSet::new() });
+        let is_target = matches!(plan, Plan::Here(_));
+        self.call(host, |node| {
+            node.set_failover_plans(now, [(VM, plan)].into());
+            node.set_fence_agents(agents);
+        });
+        Some(is_target)
     }
 
     fn data_age(&self, host: Name) -> Option<Duration> {
@@ -103,13 +161,14 @@ impl World {
         if !self.is_turn(host, 2) || self.is_hung(host) || self[host].daemon.is_none() {
             return;
         }
+        let is_target = self.plan_failover(host) == Some(true);
         let (now, stage) = (self.clock(host), self.stage(host));
         self.note_stage(host, stage.as_ref());
         let is_lost = match &stage {
             Some(Stage::Lost(Some(Obstacle::Paused | Obstacle::Removed(_)))) => false,
             stage => matches!(stage, Some(Stage::Lost(_) | Stage::Ready(_))),
         };
-        let is_target = is_lost && self.is_planned_target(host);
+        let is_target = is_lost && is_target && !self.has_flaw(Flaw::DeclaresNoIntent);
         if is_target {
             let age = self.data_age(host);
             self.call(host, |node| node.intend_failover(now, VM, age));

@@ -96,10 +96,10 @@ impl World {
             return None;
         }
         let (now, watchdog) = (self.clock(host), Some(self.leases().terms.watchdog));
-        let guard = &mut self.at_mut(host).guard;
+        let (guests, guard) = (self.guests(host), &mut self.at_mut(host).guard);
         let holder = guard.holder.as_mut()?;
         let result = call(holder, now);
-        holder.review(now, watchdog);
+        holder.review(now, watchdog, &guests);
         guard.memory.clone_from(holder.memory());
         if let Some(promises) = holder.unstored().cloned() {
             holder.set_stored(promises.clone());

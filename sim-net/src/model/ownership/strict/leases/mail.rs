@@ -2,9 +2,11 @@
 //!
 //! A request reaches only the process that it was sent to, and an answer only the process that has asked.
 
+use std::collections::BTreeMap;
+
 use lifeboat_protocol::{
     Instant, NodeId,
-    leases::{Answer, Arbiter, Finding, Inquiry, List},
+    leases::{Answer, Arbiter, Finding, Grant, Inquiry, List, Record},
 };
 
 use super::{
@@ -12,7 +14,7 @@ use super::{
         host::Name,
         world::{TICK, World},
     },
-    Clock, Fault,
+    Clock, Fault, Flaw,
     faults::End,
 };
 
@@ -23,6 +25,18 @@ pub(super) struct Referee {
     clock: Clock,
     /// `None` once it is gone for good.
     pub(super) arbiter: Option<Arbiter>,
+    files: BTreeMap<NodeId, Record>,
+}
+
+impl Referee {
+    /// Stores the records that an answer needs.
+    fn store(&mut self, is_needed: impl Fn(NodeId) -> bool) {
+        let Some(arbiter) = &mut self.arbiter else { return };
+        for host in arbiter.unstored().clone().into_iter().filter(|it| is_needed(*it)) {
+            self.files.insert(host, arbiter.record(host));
+            arbiter.set_stored(host);
+        }
+    }
 }
 
 #[derive(Debug, Clone, Hash)]
@@ -65,21 +79,19 @@ impl World {
         let (now, leases) = (self.now, self.leases_mut());
         let (id, clock) =
             (NodeId::of(&format!("arbiter{}", leases.referees.len())), leases.new_clock(now));
-        let arbiter = Some(Arbiter::new(clock.at(now), id, [].into(), [].into()));
-        leases.referees.push(Referee { id, clock, arbiter });
+        let arbiter = Some(Arbiter::new(clock.at(now), id, [].into(), leases.below(u64::MAX)));
+        leases.referees.push(Referee { id, clock, arbiter, files: BTreeMap::new() });
         id
     }
 
     pub(super) fn restart_arbiters(&mut self, loses_state: bool) {
         let (now, leases) = (self.now, self.leases_mut());
-        let (clock, hosts) = (leases.new_clock(now), Name::ALL.map(Name::id));
-        for referee in &mut leases.referees {
-            let Some(old) = referee.arbiter.take() else { continue };
-            let kept = || hosts.into_iter().filter(|_| !loses_state);
-            let tenants = kept().filter_map(|it| Some((it, old.record(it).0?.clone()))).collect();
-            let claims = kept().filter_map(|it| Some((it, old.record(it).1?.clone()))).collect();
+        let (clock, random) = (leases.new_clock(now), leases.below(u64::MAX));
+        for referee in leases.referees.iter_mut().filter(|it| it.arbiter.is_some()) {
+            referee.files.retain(|_, _| !loses_state);
             referee.clock = clock;
-            referee.arbiter = Some(Arbiter::new(clock.at(now), referee.id, tenants, claims));
+            referee.arbiter =
+                Some(Arbiter::new(clock.at(now), referee.id, referee.files.clone(), random));
         }
         leases.mail.retain(|it| !it.is_question() || end_of(it.grantor).is_some());
         self.note_arbiter_restart();
@@ -162,15 +174,21 @@ impl World {
             Content::Answer(request, Answer::NeedsList) => self
                 .guard_answers(host)
                 .then_some(Content::Request(Request { has_list: true, ..request })),
-            Content::Answer(request, Answer::Granted { has_lost_arbiter }) => {
+            Content::Answer(request, Answer::Granted(grant)) => {
                 let asked = (request.list.version, request.asked_at);
-                self.ask_guard(host, |it, now| it.granted(now, grantor, asked, has_lost_arbiter));
+                let grant =
+                    if self.has_flaw(Flaw::LosesReleases) { Grant::default() } else { grant };
+                self.ask_guard(host, |it, now| it.granted(now, grantor, asked, grant));
                 None
             }
             Content::Answer(_, Answer::Refused) => None,
-            Content::Inquiry(inquiry) => {
-                let (arbiter, now) = self.arbiter(grantor)?;
-                arbiter.inquire(now, host.id(), &inquiry).map(Content::Finding)
+            Content::Inquiry(mut inquiry) => {
+                inquiry.messages.retain(|_, _| !self.has_flaw(Flaw::LosesMessages));
+                let stores_all = !self.has_flaw(Flaw::ForgetsHolds);
+                let (referee, now) = self.referee(grantor)?;
+                let finding = referee.arbiter.as_mut()?.inquire(now, host.id(), &inquiry);
+                referee.store(|it| stores_all || it == host.id());
+                finding.map(Content::Finding)
             }
             Content::Finding(finding) => {
                 let now = self.clock(host);
@@ -180,18 +198,21 @@ impl World {
         }
     }
 
-    fn arbiter(&mut self, id: NodeId) -> Option<(&mut Arbiter, Instant)> {
+    fn referee(&mut self, id: NodeId) -> Option<(&mut Referee, Instant)> {
         let (now, is_up) = (self.now, !self.has_fault(Fault::ArbiterDown));
         let referee = self.leases_mut().referees.iter_mut().find(|it| it.id == id && is_up)?;
-        Some((referee.arbiter.as_mut()?, referee.clock.at(now)))
+        let now = referee.clock.at(now);
+        Some((referee, now))
     }
 
     fn renew(&mut self, host: Name, grantor: NodeId, request: &Request) -> Option<Answer> {
         let (version, list) =
             (request.list.version, request.has_list.then(|| request.list.clone()));
         let Some(taker) = end_of(grantor) else {
-            let (arbiter, now) = self.arbiter(grantor)?;
-            return Some(arbiter.renew(now, host.id(), version, list));
+            let (referee, now) = self.referee(grantor)?;
+            let answer = referee.arbiter.as_mut()?.renew(now, host.id(), version, list);
+            referee.store(|it| it == host.id() && matches!(answer, Answer::Granted(_)));
+            return Some(answer);
         };
         let now = self.clock(taker);
         let (answer, grants) = self.call(taker, |node| {

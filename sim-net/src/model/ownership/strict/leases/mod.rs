@@ -7,6 +7,7 @@ mod checks;
 mod daemon;
 mod faults;
 mod guard;
+mod lasting;
 mod mail;
 mod orders;
 #[cfg(test)]
@@ -47,6 +48,14 @@ enum Flaw {
     DeadWatchdog,
     HidesDataAge,
     FalseFenceAgent,
+    /// The driver calls a VM armed, and then does not recover it.
+    DeclaresNoIntent,
+    /// Guards do not hear which VMs are unarmed.
+    LosesReleases,
+    /// The arbiter passes no messages on.
+    LosesMessages,
+    /// The arbiter does not store the end of a session.
+    ForgetsHolds,
 }
 
 #[derive(Debug, Clone, Copy, Hash)]
@@ -79,7 +88,7 @@ struct Host {
     /// The settings that have reached it, with their number.
     settings: Option<(u64, Settings)>,
     grants: Grantor,
-    /// The last lapse that a daemon of this boot has heard of.
+    /// The last lapse for which a daemon of this boot has given up its permit.
     lapse: Option<Instant>,
     is_hung: bool,
     /// What its daemon finds when the host continues.

@@ -163,8 +163,20 @@ impl World {
         // The only host that had the last settings may have been reinstalled.
         self.publish_settings(Name::A1, self.leases().settings.clone());
         // The operator acts only on what remains once the hosts are back and have their leases.
+        self.start_hosts(|_| true);
+        self.pass_until(Duration::from_secs(30), Self::is_healthy);
+        self.follow_runbook();
+        if self.audit.broken().is_none() && !self.running().is_empty() && !self.await_arming() {
+            let stages = Vec::from_iter(self.names().map(|it| self.stage(it)));
+            self.fail(Rule::RunsAgain, format!("its failover is not armed: {stages:?}"));
+        }
+    }
+
+    /// Boots hosts and starts their daemons. A fence agent or a takeover can keep a host off for a while.
+    pub(super) fn start_hosts(&mut self, is_wanted: impl Fn(Name) -> bool) {
+        let hosts = Vec::from_iter(self.names().filter(|it| is_wanted(*it)));
         for _ in 0..30 {
-            for host in self.names() {
+            for &host in &hosts {
                 if self[host].strict.is_daemon_stopped {
                     self.run_command(Command::StartDaemon(host));
                 }
@@ -173,24 +185,29 @@ impl World {
                 }
             }
             self.pass(Duration::from_secs(1));
-            if self.is_healthy() && self.names().all(|it| self[it].has_power) {
+            if hosts.iter().all(|it| self[*it].has_power) {
                 break;
             }
         }
-        self.follow_runbook();
-        if self.audit.broken().is_none() && !self.running().is_empty() && !self.await_arming() {
-            let stages = Vec::from_iter(self.names().map(|it| self.stage(it)));
-            self.fail(Rule::RunsAgain, format!("its failover is not armed: {stages:?}"));
-        }
     }
 
-    /// Returns whether each standby could recover the VM, as far as the settings ask for that.
+    /// Returns whether the VM is armed, as far as the settings ask for that.
     pub(super) fn await_arming(&mut self) -> bool {
         let (_, settings) = &self.leases().settings;
         let is_wanted = !settings.is_paused && settings.vms.contains_key(&VM);
+        // Only site a has two hosts, so only its hosts can be fenced.
+        let can_fence = |world: &Self, owner: Name| {
+            world.leases().terms.has_fence_agents
+                && world.others(owner).any(|it| it.site() == owner.site())
+        };
+        let uses_leases = settings.vms.get(&VM).is_some_and(|it| it.uses_leases);
         let is_armed = |world: &Self| {
-            let mut standbys = world.running().into_iter().flat_map(|it| world.standbys_of(it));
-            standbys.all(|it| world.stage(it) == Some(Stage::Watching(None)))
+            world.running().into_iter().all(|owner| {
+                let standbys = world.standbys_of(owner);
+                standbys.is_empty()
+                    || !uses_leases && !can_fence(world, owner)
+                    || world.names().any(|it| world.stage(it) == Some(Stage::Watching(None)))
+            })
         };
         (0..60).any(|_| {
             let is_done = !is_wanted || is_armed(self);

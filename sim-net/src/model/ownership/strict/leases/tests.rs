@@ -9,16 +9,17 @@ use lifeboat_protocol::{
 use super::{
     super::{
         super::{
-            actions::Action::{Boot, Evacuate, PowerCut},
+            actions::Action::{Boot, Evacuate, PowerCut, RestartDaemon},
             checks::{Mark, Rule},
             host::Name::{self, A1, A2, B1, C1},
-            world::{Setup, World},
+            world::{Setup, TICK, World},
         },
         commands::Command::{Recover, Shared, StopDaemon, Unfence},
     },
     Fault::{self, *},
     Flaw, Terms,
     faults::Place::{self, A, Arbiter, B},
+    lasting::Left,
     orders::{
         Change,
         Order::{self, *},
@@ -211,8 +212,8 @@ fn too_old_data_waits_for_an_operator() {
 fn data_that_is_older_than_the_takers_boot_is_too_old() {
     let mut world = world(SHORT);
     world.give(&[lasting(NoRounds)], 70);
-    world.give(&[LoseSite(B), BootSite(B)], 0);
-    assert!(world.await_arming());
+    world.give(&[LoseSite(B), BootSite(B)], 10);
+    assert!(matches!(world.stage(B1), Some(Stage::Watching(Some(Obstacle::DataTooOld(_))))));
     world.give(&[LoseSite(A)], 20);
     world.expect(&[]);
 }
@@ -328,5 +329,94 @@ fn the_checks_find_planted_flaws() {
         world.give(&[order], 25);
         let broken = world.audit.broken().map(|(rule, _)| *rule);
         assert_eq!(broken, Some(rule), "{flaw:?}: {:#?}", world.trace);
+    }
+}
+
+/// Site A is isolated for longer than a lease, and too briefly for a failover.
+fn lapsed(terms: Terms) -> World {
+    let mut world = world(terms);
+    world.give(&[Begin(Isolated(A), Duration::from_secs(35))], 33);
+    world.expect(&[]);
+    world
+}
+
+#[test]
+fn after_a_lapse_the_arbiter_alone_lets_the_vm_start_again() {
+    let lapsed = lapsed(DEFAULT);
+    for fault in [lasting(Cut(A, B)), LoseSite(B), Plain(StopDaemon(B1))] {
+        for restarts in [&[][..], &[Plain(Shared(RestartDaemon(A1))), Begin(ArbiterDown, TICK)]] {
+            let mut world = lapsed.clone();
+            world.give(&[&[fault], restarts].concat(), 20);
+            world.expect(&[A1]);
+            assert!(world.has_mark(Mark::Resumed));
+        }
+    }
+}
+
+#[test]
+fn after_a_lapse_an_arbiter_without_its_state_lets_nothing_start() {
+    let mut world = lapsed(DEFAULT);
+    world.give(&[LoseSite(B), WipeArbiter], 60);
+    world.expect(&[]);
+    world.give(&[BootSite(B)], 10);
+    world.expect(&[A1]);
+}
+
+#[test]
+fn a_host_that_was_excused_starts_nothing_when_only_the_arbiter_returns() {
+    for (flaw, rule) in [(None, None), (Some(Flaw::ForgetsHolds), Some(Rule::OneInstance))] {
+        let mut world = world(Terms { flaw, ..SHORT });
+        world.give(&[Begin(Isolated(A), Duration::from_secs(21))], 20);
+        world.expect(&[B1]);
+        world.give(&[Begin(ArbiterDown, TICK), lasting(Cut(A, B)), lasting(Cut(A, Place::C))], 0);
+        world.give(&[lasting(Cut(B, Arbiter))], 15);
+        assert_eq!(world.audit.broken().map(|(it, _)| *it), rule, "{:#?}", world.trace);
+    }
+}
+
+#[test]
+fn a_host_that_boots_during_a_cut_polls_through_the_arbiter() {
+    let mut world = world(DEFAULT);
+    world.give(&[lasting(Cut(A, B)), LoseSite(A), BootSite(A)], 20);
+    world.expect(&[A1]);
+}
+
+#[test]
+fn a_vm_that_has_been_unarmed_for_a_few_leases_outlasts_an_isolation() {
+    let armed = world(SHORT);
+    let causes: [&[Order]; 5] = [
+        &[Plain(StopDaemon(C1))],
+        &[Plain(Shared(PowerCut(A2))), LoseSite(B), BootSite(B)],
+        &[lasting(Cut(A, B))],
+        &[lasting(Cut(B, Arbiter))],
+        &[LoseSite(B)],
+    ];
+    for cause in causes {
+        let mut world = armed.clone();
+        world.give(cause, 36);
+        assert_ne!(world.stage(B1), Some(Stage::Watching(None)), "{cause:?}");
+        world.give(&[lasting(Isolated(A))], 30);
+        world.expect_undisturbed();
+        world.give(&[Heal, LoseSite(A)], 20);
+        world.expect(&[B1]);
+    }
+}
+
+#[test]
+fn the_checks_of_lasting_faults_find_planted_flaws() {
+    let cut = Some(Left::Link(A, B));
+    let cases: [(_, &[Order], _, _); 3] = [
+        (Flaw::DeclaresNoIntent, &[], None, Rule::ArmedIsRecovered),
+        (Flaw::LosesReleases, &[Plain(StopDaemon(C1))], None, Rule::NoNeedlessLease),
+        (Flaw::LosesMessages, &[LoseSite(A)], cut, Rule::RunsWithOneFault),
+    ];
+    for (flaw, orders, left, rule) in cases {
+        for flaw in [None, Some(flaw)] {
+            let mut world = world(Terms { flaw, ..SHORT });
+            world.give(orders, 0);
+            world.examine(left, true);
+            let broken = world.audit.broken().map(|(rule, _)| *rule);
+            assert_eq!(broken, flaw.map(|_| rule), "{flaw:?}: {:#?}", world.trace);
+        }
     }
 }

@@ -54,7 +54,8 @@ fn wander(world: &mut World, random: &mut SplitMix) {
     if random.permille(900) {
         world.await_arming();
     }
-    for _ in 0..ORDERS {
+    let examined = random.below(2 * ORDERS as u64);
+    for order in 0..ORDERS as u64 {
         loop {
             let traced = world.trace.as_ref().map(Vec::len);
             if world.run_order(draw(world, random, omitted)) {
@@ -66,6 +67,9 @@ fn wander(world: &mut World, random: &mut SplitMix) {
                 .for_each(|(it, from)| it.truncate(from));
         }
         wait(world, random);
+        if order == examined {
+            world.examine_at_random(random);
+        }
         if world.audit.broken().is_some() {
             return;
         }
@@ -84,11 +88,16 @@ fn wait(world: &mut World, random: &mut SplitMix) {
             let is_announced = |it: &World| it.names().any(|host| it[host].recovering.is_some());
             world.pass_until(TICK * 32, is_announced);
             world.note_action();
-            (0..random.below(16)).for_each(|_| world.step());
+            (0..random.below(16)).for_each(|_| step(world, random));
         }
-        0 => (0..random.below(40)).for_each(|_| world.step()),
+        0 => (0..random.below(40)).for_each(|_| step(world, random)),
         ticks => world.pass(TICK * random.below(ticks) as u32),
     }
+}
+
+fn step(world: &mut World, random: &mut SplitMix) {
+    world.step();
+    world.strike_between_jobs(random);
 }
 
 fn draw(world: &World, random: &mut SplitMix, omitted: u64) -> Order {

@@ -1,0 +1,217 @@
+//! What must hold while faults last. These checks need time without further orders, so they use a copy of the world.
+
+use std::time::Duration;
+
+use lifeboat_protocol::{
+    failover::{Obstacle, Stage},
+    ownership::Fence,
+};
+
+use super::{
+    super::{
+        super::{
+            actions::Action,
+            checks::{Mark, Rule},
+            host::{Name, VM},
+            world::World,
+        },
+        commands::Command,
+    },
+    Fault,
+    faults::Place,
+    orders::Order,
+};
+use crate::random::SplitMix;
+
+const FOR_EVER: Duration = Duration::from_secs(3600);
+/// In leases: until all hosts have noticed the faults, and until they have done what those call for.
+const NOTICED_AFTER: u32 = 3;
+const SETTLED_AFTER: u32 = 8;
+
+/// The only thing that stays broken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Left {
+    Link(Place, Place),
+    Arbiter,
+    Host(Name),
+}
+
+impl World {
+    /// Lets the present faults last, or only one.
+    pub(super) fn examine_at_random(&mut self, random: &mut SplitMix) {
+        let host = *random.pick(&Name::ALL[..self.setup.hosts]);
+        let others = Place::ALL.into_iter().filter(|it| *it != Place::of(host));
+        let link = Left::Link(Place::of(host), *random.pick(&Vec::from_iter(others)));
+        let left =
+            [None, None, Some(link), Some(link), Some(Left::Arbiter), Some(Left::Host(host))];
+        self.examine(*random.pick(&left), random.permille(500));
+    }
+
+    /// `loses_site`: whether an armed VM then loses its site, and not only its host.
+    pub(super) fn examine(&mut self, left: Option<Left>, loses_site: bool) {
+        let mut world = self.clone();
+        world.log(|_| format!("in a copy, what is left is {left:?}"));
+        world.keep_faults(left);
+        world.pass(world.longest_lease() * NOTICED_AFTER);
+        left.into_iter().for_each(|left| world.check_runs(left));
+        if let [owner] = world.running()[..] {
+            world.check_lease(owner);
+            world.check_armed(owner, loses_site);
+        }
+        self.adopt_findings(world);
+    }
+
+    fn adopt_findings(&mut self, copy: Self) {
+        match copy.audit.broken() {
+            Some(_) => *self = copy,
+            None => copy.audit.marks().iter().for_each(|mark| self.audit.mark(*mark)),
+        }
+    }
+
+    fn keep_faults(&mut self, left: Option<Left>) {
+        use Fault::{AgentsFail, ArbiterDown, Cut, Isolated, NoRounds, OneWay, Unplugged};
+        let now = self.now;
+        for (fault, end) in &mut self.leases_mut().faults {
+            // No connection outlasts the loss of one direction.
+            if let OneWay(one, other) = *fault {
+                *fault = Cut(one, other);
+            }
+            let lasts = match (left, *fault) {
+                (None, Cut(..) | Isolated(_) | Unplugged(_)) => true,
+                (None, ArbiterDown | NoRounds | AgentsFail) => true,
+                (Some(left), fault) => left == Left::Arbiter && fault == ArbiterDown,
+                (None, _) => false,
+            };
+            *end = if lasts { now + FOR_EVER } else { now };
+        }
+        match left {
+            None => return,
+            Some(Left::Link(one, other)) => self.begin_fault(Cut(one, other), FOR_EVER),
+            Some(Left::Arbiter) => self.begin_fault(ArbiterDown, FOR_EVER),
+            Some(Left::Host(host)) => {
+                self.run_command(Command::Shared(Action::PowerCut(host)));
+                self.at_mut(host).boots_at = None;
+            }
+        }
+        self.start_hosts(|host| left != Some(Left::Host(host)));
+    }
+
+    /// Whether the VM runs soon, without an operator.
+    fn comes_to_run(&mut self) -> bool {
+        self.pass_until(self.longest_lease() * SETTLED_AFTER, |it| !it.running().is_empty());
+        !self.running().is_empty()
+    }
+
+    /// With one fault left, the VM runs if it would with none.
+    fn check_runs(&mut self, left: Left) {
+        let is_opted_in = self.names().all(|it| self.is_opted_in(it));
+        if !is_opted_in || self.comes_to_run() || self.audit.broken().is_some() {
+            return;
+        }
+        let is_cut = |one: Name, other: Name| match left {
+            Left::Link(..) => !self.reaches(one, other),
+            Left::Host(host) => host == other,
+            Left::Arbiter => false,
+        };
+        let needs_all = |host: Name| {
+            self.knows_lost_seat(host) || self[host].view().is_some_and(|it| it.owners.is_empty())
+        };
+        let is_in_doubt = |host: Name| match left {
+            _ if self.migration_peer(host).is_some_and(|peer| is_cut(host, peer)) => true,
+            // After a reinstallation or an interrupted takeover, all hosts must agree.
+            _ if needs_all(host) && self.others(host).any(|it| is_cut(host, it)) => true,
+            // Only failover takes the VM from that host, and that host may have taken it while another was off.
+            Left::Host(off) => {
+                self[host].owners().contains(&off)
+                    || self.strict.as_ref().is_some_and(|it| it.spec.last == Some(off))
+                    || matches!(&self[host].gate.published, Some(Some(Fence::Held(_))))
+                        && self[host].asks(|node| !node.is_suspended(VM))
+            }
+            Left::Link(..) | Left::Arbiter => false,
+        };
+        if self.names().any(is_in_doubt) {
+            return;
+        }
+        let mut healed = self.clone();
+        healed.run_order(Order::EndFaults);
+        healed.start_hosts(|_| true);
+        if healed.comes_to_run() {
+            self.fail(Rule::RunsWithOneFault, format!("{left:?}"));
+        }
+    }
+
+    /// The hosts that could recover the VM from `owner`.
+    fn able(&self, owner: Name) -> impl Iterator<Item = Name> {
+        self.others(owner).filter(move |it| {
+            self.is_opted_in(*it)
+                && self[*it].owners() == [owner]
+                && self.stage(*it) == Some(Stage::Watching(None))
+        })
+    }
+
+    /// Whether `lifeboat failover` says so on some host. It shows the worst state that the hosts report.
+    fn is_armed(&self, owner: Name) -> bool {
+        let objects = |host: Name| {
+            !matches!(
+                self.stage(host),
+                None | Some(Stage::Watching(None | Some(Obstacle::Elsewhere(_))))
+            )
+        };
+        self.able(owner)
+            .any(|able| !self.others(able).any(|it| self.talks_to(able, it) && objects(it)))
+    }
+
+    /// A VM that stays unarmed depends on no lease, if its host can tell a grantor of each promise.
+    fn check_lease(&mut self, owner: Name) {
+        let is_needless = |world: &Self| {
+            let holder = world.at(owner).guard.read_files();
+            let can_withdraw = holder.standing().all(|it| {
+                world.reaches_arbiter(owner, it.arbiter)
+                    || world.talks_to(owner, Name::of(it.taker))
+            });
+            let is_bound = holder.standing().next().is_some();
+            is_bound
+                && can_withdraw
+                && world.running() == [owner]
+                && world.able(owner).next().is_none()
+        };
+        if !is_needless(self) {
+            return;
+        }
+        self.pass_until(self.longest_lease() * SETTLED_AFTER, |it| !is_needless(it));
+        if is_needless(self) {
+            let stages = Vec::from_iter(self.names().map(|it| self.stage(it)));
+            self.fail(Rule::NoNeedlessLease, format!("on {owner:?}: {stages:?}"));
+        } else if self.able(owner).next().is_none() {
+            self.audit.mark(Mark::Released);
+        }
+    }
+
+    /// A VM that is armed, and stays so for a moment, is recovered if its host is lost now.
+    fn check_armed(&mut self, owner: Name, loses_site: bool) {
+        if !self.is_armed(owner) || self.running() != [owner] {
+            return;
+        }
+        let mut later = self.clone();
+        later.pass(self.longest_lease() / 2);
+        if !later.is_armed(owner) {
+            return;
+        }
+        let site = Place::of(owner);
+        let is_covered = |host: Name| {
+            let settings = self.at(host).settings.as_ref().map(|(_, it)| it);
+            settings.and_then(|it| it.vms.get(&VM)).is_some_and(|it| it.uses_leases)
+                && (Place::of(host) != site || self.stage(host) != Some(Stage::Watching(None)))
+        };
+        self.run_order(match loses_site && self.names().all(is_covered) {
+            true => Order::LoseSite(site),
+            false => Order::Plain(Command::Shared(Action::PowerCut(owner))),
+        });
+        if self.comes_to_run() {
+            self.audit.mark(Mark::ArmedAndRecovered);
+        } else {
+            let stages = Vec::from_iter(self.names().map(|it| self.stage(it)));
+            self.fail(Rule::ArmedIsRecovered, format!("from {owner:?}: {stages:?}"));
+        }
+    }
+}

@@ -1,0 +1,58 @@
+#!/bin/bash
+# A VM that a lapse or a power cut has stopped runs again as soon as only one fault is left, also without autostart.
+. "$(dirname "$0")/../lib/case.sh"
+. "$(dirname "$0")/../lib/failover.sh"
+LEASE=12
+failover_lab A=a1 B=b1 C=c1
+start_watchdog a1 b1
+failover_cluster
+join_arbiter c1
+protected_vms a1 db off
+for vm in db off; do
+    virsh_at a1 autostart --disable $vm
+    enable_failover a1 $vm --max-data-loss 10m
+done
+virsh_at a1 destroy off
+settle
+history='start a1'
+
+stops() {
+    history+=', stop a1'
+    eventually expect_history db "$history"
+}
+starts() {
+    history+=', start a1'
+    eventually expect_history db "$history"
+    eventually runs_with a1 db 1
+}
+
+echo '== the arbiter reboots while the sites are cut off from each other'
+cut_between A B
+blackout c1
+stops
+lab power-on c1
+start_arbiter c1
+starts
+lab wan heal
+await_armed db a1 b1
+
+echo '== the arbiter returns, and the recovering host does not'
+blackout b1 c1
+stops
+eventually says a1 status 'tostring | test("db is held.*could fail it over is off")'
+lab power-on c1
+start_arbiter c1
+starts
+boot_host b1
+await_armed db a1 b1
+
+echo '== the host loses power for a moment, while the sites are cut off from each other'
+settle
+lifeboat failover pause
+cut_between A B
+blackout a1
+stops
+boot_host a1
+starts
+expect_history off 'start a1, stop a1'
+for host in a1 b1; do expect_resets $host 0; done
