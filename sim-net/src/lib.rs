@@ -6,6 +6,7 @@
 //! Architecture invariant: nothing here knows the daemon or its drivers, and the product uses nothing of it.
 #![forbid(unsafe_code)]
 
+mod advice;
 mod compat;
 #[cfg(feature = "simulator")]
 pub mod fuzz;

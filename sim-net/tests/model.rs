@@ -394,6 +394,7 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
         "converted",
         "declared dead",
         "refused",
+        "stuck VM",
     ] {
         assert!(marks.iter().any(|it| it.contains(mark)), "no walk has {mark}");
     }
@@ -402,7 +403,7 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
 #[test]
 fn lease_walks_hold_and_reach_every_kind_of_failover() {
     let mut marks = std::collections::BTreeSet::new();
-    for seed in (0..250).chain([5587, 8074, 16093, 321425, 392268]) {
+    for seed in (0..250).chain([5587, 8074, 16093, 321425, 349111, 392268]) {
         let walk = ownership::lease_walk(seed, false);
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
         marks.extend(walk.marks);
@@ -418,6 +419,9 @@ fn lease_walks_hold_and_reach_every_kind_of_failover() {
         "too old",
         "claim refused",
         "only reported",
+        "armed VM recovered",
+        "unarmed VM withdrawn",
+        "kept through a lapse",
         "promises withdrawn",
     ] {
         assert!(marks.iter().any(|it| it.contains(mark)), "no walk has {mark}");

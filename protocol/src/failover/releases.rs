@@ -2,10 +2,10 @@
 //!
 //! The owner's own promise is left out of that judgement, since the owner withdraws it as a result.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Deref;
 
-use super::{Failover, State, decision::Case};
+use super::{Failover, State};
 use crate::{
     ids::{NodeId, VmId},
     leases::Promise,
@@ -33,17 +33,20 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
 
 impl Failover<'_, &mut State> {
     pub(super) fn review_hindered(&mut self, now: Instant) {
-        let cases = self.cases().filter(|it| it.choice.uses_leases);
-        let is_hindered = |case: &Case| {
+        // A holder that is cut off from the settings may depend on this host for a VM that has opted out.
+        let mut hindered = BTreeMap::from_iter(self.state.grantor.promised());
+        for case in self.cases().filter(|it| it.choice.uses_leases) {
             let owner = case.roles.owner;
             // An unreachable owner cannot deliver a promise that is missing.
-            self.could_recover(now, case).is_err()
-                || !self.permits.is_up(now, owner) && self.could_excuse(now, case, owner).is_err()
-        };
-        let hindered = cases.filter(is_hindered).map(|case| {
-            let since = self.state.hindered.get(&case.vm).map_or(now, |(_, since)| *since);
-            (case.vm, (case.roles.owner, since))
-        });
+            let is_hindered = self.could_recover(now, &case).is_err()
+                || !self.permits.is_up(now, owner) && self.could_excuse(now, &case, owner).is_err();
+            match is_hindered {
+                true => hindered.insert(case.vm, owner),
+                false => hindered.remove(&case.vm),
+            };
+        }
+        let since = |vm| self.state.hindered.get(&vm).map_or(now, |(_, since)| *since);
+        let hindered = hindered.into_iter().map(|(vm, host)| (vm, (host, since(vm))));
         self.state.hindered = hindered.collect();
     }
 }

@@ -7,7 +7,10 @@ use alloc::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::terms::{Answer, Grant, List, Promise, Version, surely};
-use crate::{ids::NodeId, time::Instant};
+use crate::{
+    ids::{NodeId, VmId},
+    time::Instant,
+};
 
 /// What a grantor knows of one holder.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -53,6 +56,11 @@ impl Grantor {
 
     pub(super) fn tenants(&self) -> impl Iterator<Item = (NodeId, &Tenant)> {
         self.tenants.iter().map(|(host, it)| (*host, it))
+    }
+
+    /// The VMs for which a holder depends on a lease from this one, each with that holder.
+    pub(crate) fn promised(&self) -> impl Iterator<Item = (VmId, NodeId)> {
+        self.tenants().flat_map(|(host, it)| it.list.promises.iter().map(move |it| (it.vm, host)))
     }
 
     pub(super) fn forget(&mut self, host: NodeId) {

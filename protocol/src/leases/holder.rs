@@ -295,8 +295,9 @@ impl Holder {
         // While one host could recover a VM, the others need their promises to stand in for it.
         let served = wanted.iter().filter(|it| !self.is_released(it)).map(|it| it.vm);
         let served = BTreeSet::from_iter(served);
-        // A VM may have arrived just before the daemon stopped.
+        // A VM may have arrived just before the daemon stopped, or have opted out since.
         let is_outdated = now.since(self.wished_at) > timing.lease;
+        wanted.retain(|it| !is_outdated || self.current.offered.contains(it));
         let is_own = |vm: &VmId| wishes.owned.contains(vm) || is_outdated && guests.contains(vm);
         wanted.retain(|it| served.contains(&it.vm) || !is_own(&it.vm));
         let Promises { version, offered, withdrawn, .. } = &mut self.current;

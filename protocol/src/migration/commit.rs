@@ -78,10 +78,12 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         if !self.permits.has_taken(arrival.id.vm)
             || arrival.boots && !self.permits.may_boot(arrival.id.vm)
         {
-            let source = self.local.directory.name(source);
+            let is_up = self.cluster.membership().is_up(now, source);
+            let [source, me] = [source, self.local.me].map(|it| self.local.directory.name(it));
             return Some(match self.permits.has_source_lost_permit(arrival.id.vm) {
                 true => Handover::PermitLost { source: &source }.text(),
-                false => Handover::AwaitsPermit { source: &source }.text(),
+                false if is_up => Handover::AwaitsPermit { source: &source }.text(),
+                false => Handover::AwaitsPermitOfUnreachable { source: &source, me: &me }.text(),
             });
         }
         let up = self.cluster.membership().is_up(now, source);

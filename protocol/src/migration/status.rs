@@ -165,7 +165,8 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             let why = || {
                 let why = Transfer::SourceUnreachable { source: &source }.text();
                 if !arrival.vm.policy.post_copy || arrival.vm.state == RunState::ShutOff {
-                    return Transfer::CheckSource { why: &why }.text();
+                    let me = self.local.directory.name(self.local.me);
+                    return Transfer::CheckSource { why: &why, source: &source, me: &me }.text();
                 }
                 Transfer::PostCopyCutAtDestination {
                     why: &why,

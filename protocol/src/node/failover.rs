@@ -106,6 +106,8 @@ impl Node {
     pub fn arbiter_answered(&mut self, now: Instant, from: NodeId, mut finding: Finding) {
         let messages = core::mem::take(&mut finding.messages);
         self.failover.note_finding(now, from, finding);
+        // A host that polls has booted, and may run its VMs again.
+        self.failover.shutdowns.retain(|host, _| !messages.contains_key(host));
         if !messages.is_empty() || self.permits.has_relayed_answers() {
             self.change_permits(now, |permits, fx| permits.take_relayed(now, &messages, fx));
         }

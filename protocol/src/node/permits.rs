@@ -99,6 +99,11 @@ impl Node {
         copies.map(recovery).collect()
     }
 
+    /// Why VMs stay as they are on this host, where neither [`Self::vms_view`] nor [`Self::fences`] says so.
+    pub fn stuck_view(&self, now: Instant) -> Vec<(VmId, alloc::string::String)> {
+        self.permits().stuck(now)
+    }
+
     pub(super) fn change_permits<T>(
         &mut self,
         now: Instant,

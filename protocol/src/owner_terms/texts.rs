@@ -49,6 +49,14 @@ pub(crate) fn not_booted(vm: &str, source: &str) -> String {
     ))
 }
 
+pub(crate) fn paused_copy(vm: &str) -> String {
+    let argument = shell::last_argument(vm);
+    Code::CommitWithheld.tag(format_args!(
+        "{vm} is paused here by a migration that has ended, and may not resume; run `virsh destroy {argument}`, and \
+         see `lifeboat owners` for the host that may start it"
+    ))
+}
+
 impl Fence {
     /// Its kind of problem.
     pub fn code(&self) -> Code {
@@ -106,7 +114,9 @@ impl Fence {
             ),
             Self::HandedOver(host) => (
                 format!("{vm} must not start here, because it was handed over to {host}"),
-                format!("start it there, or see `lifeboat status` if {host} is lost"),
+                format!(
+                    "use it there, or, if {host} is lost and it runs nowhere else, run `lifeboat unfence {argument}`"
+                ),
             ),
             Self::Migrating(host) => (
                 format!(

@@ -43,6 +43,12 @@ pub(super) struct Listed {
     is_resting: bool,
 }
 
+impl Listed {
+    pub(super) fn unpermitted_since(&self) -> Option<Instant> {
+        self.unpermitted.map(|(since, _)| since)
+    }
+}
+
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Guests {
     all: BTreeMap<VmId, Listed>,

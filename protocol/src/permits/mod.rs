@@ -29,6 +29,7 @@ mod relay;
 pub(crate) mod rules;
 mod source;
 mod starts;
+mod stuck;
 mod takeover;
 #[cfg(test)]
 mod tests;

@@ -44,6 +44,9 @@ texts! {
          `lifeboat cancel --declare-dead` on the other",
     Claimed { node: &'a str } => "{node} also runs it, so `virsh destroy` one instance",
     AwaitsPermit { source: &'a str } => "this host has not got its permit from {source}",
+    AwaitsPermitOfUnreachable { source: &'a str, me: &'a str } =>
+        "this host has not got its permit from {source}, which is unreachable; only if you know \
+         that {source} is powered off, run `lifeboat cancel --declare-dead {source}` on {me}",
     PermitLost { source: &'a str } =>
         "{source} has lost its record of this migration, and cannot hand over the permit; \
          `lifeboat unfence` on this host takes the VM over",
@@ -53,8 +56,8 @@ texts! {
         "handed over to {to}, which has no copy of it; boot it from its disks with `virsh start`",
     DeclaredDeadAndBack { to: &'a str } [CommitWithheld] =>
         "handed over to {to}, which was declared dead and is back, so a copy there is not \
-         started automatically; check `virsh list --all` there, then either use that copy, or \
-         destroy it and boot the VM from its disks",
+         started automatically; check `virsh list --all` there, then either `virsh resume` that copy, or \
+         `virsh destroy` it and boot the VM from its disks with `virsh start`",
     DestinationDeclaredDead { to: &'a str } [DeclaredDead] =>
         "handed over to {to}, which was declared dead; once {to} is certainly powered off, boot \
          it from its disks on another host with `virsh start`",

@@ -76,7 +76,8 @@ texts! {
          --declare-dead {to}` on {vm}",
     SourceUnreachable { source: &'a str } =>
         "the transfer is incomplete and its source {source} is unreachable",
-    CheckSource { why: &'a str } [HostUnreachable] => "{why}; run `lifeboat doctor` there",
+    CheckSource { why: &'a str, source: &'a str, me: &'a str } [HostUnreachable] => "{why}; run `lifeboat doctor` there, and only if it is powered off for good, run \
+         `lifeboat cancel --declare-dead {source}` on {me}",
     PostCopyCutAtDestination { why: &'a str, source: &'a str, vm: &'a str } [PostCopyInterrupted] =>
         "{why}, so the guest here blocks on missing memory; only if {source} is powered off for \
          good, run `lifeboat cancel --declare-dead {source}` on {vm}, then boot it from its \

@@ -94,6 +94,7 @@ impl World {
         // A repeated declaration would make the daemon refuse the takeover that it has advised.
         if self.has_gates && self.operator.follows_advice && self.is_all_reachable() {
             self.take_over_waiting_vms();
+            self.unfence_held_vms();
             self.boot_advised_vms();
         }
         if self.operator.declares_dead() {

@@ -2,10 +2,11 @@
 
 use lifeboat_protocol::{
     Input, Instant, MoveId, Node, VmId,
-    ownership::{Progress, RecoveryOrder, Refusal},
+    ownership::{Fence, Progress, RecoveryOrder, Refusal},
 };
 
 use super::{Place, SECOND, World};
+use crate::advice::Advice;
 
 /// How long the operator tries `--declare-dead` alone.
 const DECLARES_FOR: u64 = 5 * SECOND;
@@ -51,6 +52,33 @@ impl World {
                     }
                 }
                 self.input(console, Input::Wake);
+            }
+        }
+    }
+
+    /// Releases the VMs that are held for hosts without power, where `status` advises that.
+    pub(super) fn unfence_held_vms(&mut self) {
+        if self.hosts.iter().all(|it| it.powered)
+            || self.hosts.iter().any(|it| it.powered && it.daemon.is_none())
+        {
+            return;
+        }
+        for host in
+            (0..self.hosts.len()).filter(|it| self.hosts[*it].journal.was_lost).collect::<Vec<_>>()
+        {
+            let now = self.hosts[host].local(self.now);
+            let fences =
+                self.hosts[host].awake(self.now).and_then(|it| it.fences(now)).unwrap_or_default();
+            for (vm, _) in fences.into_iter().filter(|(_, it)| matches!(it, Fence::Held(_))) {
+                let is_only_copy = self.places(vm).len() == 1 && self.home(vm) == Some(host);
+                if is_only_copy
+                    && self.is_advised(host, vm, Advice::Unfence)
+                    && let Some(node) = self.hosts[host].daemon.as_mut()
+                    && node.unfence_not_held(now, vm).is_ok()
+                {
+                    self.mark("an operator began a takeover");
+                    self.input(host, Input::Wake);
+                }
             }
         }
     }

@@ -5,9 +5,11 @@ use crate::{
     api::{
         self,
         command::{Command, StandbyRequest},
+        compat,
         owners::OwnerRequest,
     },
     control::Request,
+    drivers::clock,
     problem::Problem,
 };
 
@@ -46,6 +48,8 @@ impl Daemon {
     }
 
     fn handler(&mut self) -> Handler<'_> {
+        let stuck = self.node.stuck_view(clock::now()).into_iter();
+        let stuck = Vec::from_iter(stuck.map(|(_, text)| compat::problem(&text).legible()));
         let unreadable = Vec::from_iter(self.unreadable.borrow().iter().map(Problem::from));
         Handler {
             node: &mut self.node,
@@ -62,6 +66,7 @@ impl Daemon {
                 &self.services.problems(),
                 &self.standby.problems(),
                 &unreadable,
+                &stuck,
             ]
             .concat(),
         }

@@ -49,14 +49,10 @@ pub(super) struct Marks {
     directory: PathBuf,
 }
 
-/// The kernel's identifier of this boot.
-pub(crate) fn boot_id() -> String {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
-}
-
 impl Marks {
     pub(super) fn new(run_dir: &Path) -> Self {
-        Self { directory: run_dir.join(format!("gate-{}", boot_id())) }
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+        Self { directory: run_dir.join(format!("gate-{}", boot.trim())) }
     }
 
     pub(super) fn create_directory(&self) -> io::Result<()> {

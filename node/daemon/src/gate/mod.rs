@@ -25,7 +25,6 @@ use lifeboat_hypervisor::{optional, preflight::Finding, replicas::LocalDisk};
 use lifeboat_protocol::{codes::Code, ids::VmId};
 use lifeboat_recovery::{Fences, Marks as Marked};
 
-pub(crate) use self::marks::boot_id;
 pub use self::{formats::Guarded, starts::Domain, stops::Stamp};
 use self::{
     formats::{Boot, ByVm, Exposed, parse_id, update},

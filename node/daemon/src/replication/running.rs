@@ -16,16 +16,17 @@ use tracing::warn;
 
 use super::{Replication, interrupted};
 use crate::{
+    config::Config,
     drivers::{hypervisor::convert, requests::Client, standby::files},
-    gate::{self, Gate},
+    gate::Gate,
 };
 
 const EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Running {
-    /// The kernel's identifier of the boot.
-    boot: String,
+    /// As the gate identifies it.
+    boot: u64,
     /// With their names.
     vms: BTreeMap<VmId, String>,
 }
@@ -39,30 +40,36 @@ fn path(state_dir: &Path) -> PathBuf {
     state_dir.join("running.json")
 }
 
-fn store(state_dir: &Path, vms: BTreeMap<VmId, String>) -> io::Result<()> {
-    let path = path(state_dir);
+fn gate(config: &Config) -> Gate {
+    Gate::new(&config.state_dir, &config.run_dir)
+}
+
+fn store(config: &Config, vms: BTreeMap<VmId, String>) -> io::Result<()> {
+    let path = path(&config.state_dir);
     match vms.is_empty() {
         true => lifeboat_store::remove::<Running>(&path)?,
-        false => lifeboat_store::write(&path, &Running { boot: gate::boot_id(), vms }, PUBLIC)?,
+        false => {
+            lifeboat_store::write(&path, &Running { boot: gate(config).boot()?, vms }, PUBLIC)?
+        }
     }
     Ok(())
 }
 
 /// Hands the VMs of an earlier boot to [`interrupted`], and returns those of this boot. Blocks.
-fn open(state_dir: &Path) -> io::Result<BTreeMap<VmId, String>> {
-    let Running { boot, vms } = lifeboat_store::read(&path(state_dir))?.unwrap_or_default();
-    if vms.is_empty() || boot == gate::boot_id() {
+fn open(config: &Config) -> io::Result<BTreeMap<VmId, String>> {
+    let Running { boot, vms } = lifeboat_store::read(&path(&config.state_dir))?.unwrap_or_default();
+    if vms.is_empty() || boot == gate(config).boot()? {
         return Ok(vms);
     }
-    interrupted::add(state_dir, vms)?;
-    store(state_dir, BTreeMap::new()).map(|()| BTreeMap::new())
+    interrupted::add(&config.state_dir, vms)?;
+    store(config, BTreeMap::new()).map(|()| BTreeMap::new())
 }
 
 impl Replication {
     /// Call it before [`Self::start_interrupted`].
     pub(super) async fn open_running(&self, client: &Client) -> BTreeMap<VmId, String> {
-        let state_dir = client.config().state_dir.clone();
-        let opened = files::blocking(move || open(&state_dir)).await;
+        let config = client.config();
+        let opened = files::blocking(move || open(&config)).await;
         opened
             .inspect_err(|why| {
                 warn!("{why}; start the opted-in VMs that ran before the boot by hand")
@@ -77,8 +84,8 @@ impl Replication {
             sleep(EVERY).await;
             let vms = self.running(client, &stored).await;
             let Some(vms) = vms.filter(|it| *it != stored) else { continue };
-            let (state_dir, written) = (client.config().state_dir.clone(), vms.clone());
-            match files::blocking(move || store(&state_dir, written)).await {
+            let (config, written) = (client.config(), vms.clone());
+            match files::blocking(move || store(&config, written)).await {
                 Ok(()) => (stored, has_failed) = (vms, false),
                 Err(why) if !std::mem::replace(&mut has_failed, true) => {
                     warn!("{why}; after a power cut, check which opted-in VMs run");
@@ -95,11 +102,10 @@ impl Replication {
         before: &BTreeMap<VmId, String>,
     ) -> Option<BTreeMap<VmId, String>> {
         let listed = self.local.decider.read(|node, _| node.opted_in_vms()).await?;
-        let config = client.config();
         let has_stopped = |(vm, _, state): &(_, _, RunState)| {
             *state == RunState::ShutOff && before.contains_key(&convert::hypervisor_id(*vm))
         };
-        let gate = Gate::new(&config.state_dir, &config.run_dir);
+        let gate = gate(&client.config());
         let wanted = match listed.iter().any(has_stopped) {
             true => files::blocking(move || gate.marked()).await.ok()?.wanted,
             false => Default::default(),

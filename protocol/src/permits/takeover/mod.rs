@@ -5,7 +5,7 @@
 mod checks;
 mod recovery;
 
-use alloc::{boxed::Box, collections::BTreeSet, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeSet, string::String, vec::Vec};
 use core::{ops::Deref, time::Duration};
 
 use super::{
@@ -88,6 +88,16 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     pub(super) fn is_taking_over(&self, vm: VmId) -> bool {
         matches!(self.state.attempts.get(&vm), Some(Attempt::Polling(_)))
             || self.stored(vm).is_some_and(|it| it.recovering.is_some())
+    }
+
+    /// Why the last takeover here has failed, while the migration is open that it was to end.
+    pub(super) fn last_refusal(&self, vm: VmId) -> Option<String> {
+        match self.state.attempts.get(&vm)? {
+            Attempt::Refused(why) if self.state.legs.contains_key(&vm) => {
+                Some(texts::not_taken_over(&self.name(vm), why))
+            }
+            _ => None,
+        }
     }
 
     pub(crate) fn can_take_over(&self) -> bool {

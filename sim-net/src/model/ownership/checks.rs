@@ -49,6 +49,8 @@ pub enum Rule {
     NoNeedlessLease,
     /// With one fault left, an opted-in VM runs, unless the host beyond that fault may have it.
     RunsWithOneFault,
+    /// `status` names a command for a VM that Lifeboat has kept off, paused or from migrating for a minute.
+    NotStuckSilently,
 }
 
 impl Rule {
@@ -72,6 +74,7 @@ impl Rule {
             Self::ArmedIsRecovered => "an armed VM is recovered",
             Self::NoNeedlessLease => "an unarmed VM depends on no lease",
             Self::RunsWithOneFault => "with one fault left, the VM runs",
+            Self::NotStuckSilently => "no VM is stuck silently",
             Self::RunsAgain => "after healing, a recoverable VM runs once and is protected",
         }
     }
@@ -116,6 +119,7 @@ pub(super) enum Mark {
     Missed,
     Reported,
     Withdrawn,
+    Advised,
     Released,
     Resumed,
     ArmedAndRecovered,
@@ -149,6 +153,7 @@ impl Mark {
             Self::Converted => "ownership: released records converted",
             Self::Misled => "ownership: a confirmation was false",
             Self::Unrecoverable => "ownership: no copy was left to heal",
+            Self::Advised => "ownership: status named a command for a stuck VM",
             Self::Armed => "leases: failover armed",
             Self::LeaseEnded => "leases: recovered after the end of a lease",
             Self::PoweredOff => "leases: recovered after fencing",

@@ -41,6 +41,10 @@ impl Network {
         self.corrupted.insert(host)
     }
 
+    pub(super) fn stop_corrupting(&mut self) {
+        self.corrupted.clear();
+    }
+
     pub(super) fn lose(&mut self, seed: u64) {
         self.loss = Some(seed);
     }

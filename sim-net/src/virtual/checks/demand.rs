@@ -91,6 +91,7 @@ impl World {
     fn waiting_sender(&self, link: usize, from: usize, guest: &Guest) -> Option<Sender> {
         if !self.is_waiting(guest)
             || self.awaits_restart(from, guest.vm.id)
+            || self.awaits_operator(from, guest.vm.id)
             || self.follows_its_group(guest, from, link)
             || self.follows_its_replica(guest.vm.id, from, link)
         {

@@ -63,6 +63,7 @@ impl World {
                         .is_some_and(|to| self.link_of(host, to) == Some(link))
                     && !self.waits_for_a_better_one(guest, host, link)
                     && !self.is_out_sooner_by_another(guest, host, link)
+                    && !self.awaits_operator(host, *vm)
             })
     }
 

@@ -23,7 +23,7 @@ impl World {
             if self.hosts[home].daemon.is_none() || !self.is_emptied(home) {
                 continue;
             }
-            if let Some(host) = self.room_for(vm, home) {
+            if let Some(host) = self.room_for(vm, home).filter(|_| !self.awaits_removal(vm)) {
                 let name = &self.vms[&vm].spec.name;
                 let (home, host) = (&self.hosts[home].name, &self.hosts[host].name);
                 let what = format!("{name} is still on {home} although {host} has enough memory");

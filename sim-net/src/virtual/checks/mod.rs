@@ -4,7 +4,7 @@
 //! [`intact`], [`reservation`],
 //! [`evacuated`], [`reported_done`], [`cancelled`], [`replay`], [`bounded`]. Liveness, once the story is calm:
 //! [`leaves`], [`idle`], [`throughput`], [`tokens_again`], [`starves`], [`priority`], [`oversubscribed`],
-//! [`replication`].
+//! [`replication`], [`stuck`].
 //!
 //! A check only looks: it changes nothing of the world, and draws nothing.
 
@@ -28,6 +28,7 @@ mod reported_done;
 mod reservation;
 mod runs_twice;
 mod starves;
+mod stuck;
 #[cfg(test)]
 mod testing;
 mod throughput;
@@ -146,6 +147,7 @@ pub(crate) struct Checks {
     post_copy: Vec<post_copy::Death>,
     tokens_again: BTreeMap<usize, u64>,
     starves: starves::Memory,
+    stuck: stuck::Memory,
     priority: priority::Memory,
     throughput: throughput::Memory,
     replication: replication::Memory,
@@ -203,6 +205,7 @@ impl World {
         self.check_idle();
         self.check_tokens_again();
         self.check_starves();
+        self.check_not_stuck();
         self.check_priorities();
         self.check_throughput();
         self.check_oversubscribed();

@@ -17,6 +17,7 @@ mod rolling;
 mod runbook;
 mod scripted;
 mod spec;
+mod stuck;
 #[cfg(test)]
 mod tests;
 mod virsh;

@@ -11,6 +11,7 @@ use super::{
     },
     commands::Command,
 };
+use crate::advice::Advice;
 
 /// How often the operator waits and looks again. Enough for the longest timeout of a takeover.
 const PATIENCE: usize = 16;
@@ -134,6 +135,11 @@ impl World {
                 _ => None,
             });
         }
+        if one.domain == Some(Copy::Paused)
+            && one.asks(|it| !it.stuck_view(self.clock(host)).is_empty())
+        {
+            commands.push(Command::Stop { host, is_transient: false });
+        }
         match fence {
             Some(Fence::Conflict(_)) if one.runs() || is_down => {
                 commands.push(Command::Resolve(host))
@@ -158,6 +164,16 @@ impl World {
             }
             _ => {}
         }
+        let named = self.named();
+        commands.retain(|it| match it {
+            Command::Unfence(_) => named.contains(&Advice::Unfence),
+            Command::DeclareDead(_) => named.contains(&Advice::DeclareDead),
+            Command::Resolve(_) => named.contains(&Advice::Resolve),
+            Command::Undefine(_) => named.contains(&Advice::Undefine),
+            Command::Stop { .. } => named.contains(&Advice::Destroy),
+            // An administrator or a manager does these without any advice.
+            _ => true,
+        });
         let is_lost = one.owners().iter().all(|it| self[*it].is_removed)
             && !self.members().any(|it| {
                 self[it].gate.is_guarded

@@ -1,8 +1,13 @@
+use std::collections::BTreeSet;
+
 use lifeboat_protocol::{ownership::Fence, vm::Copy};
 
 use super::{
     super::{
-        actions::Action::{Boot, Evacuate, Isolate, PowerCut, Reconnect, Round, Settle},
+        actions::Action::{
+            Boot, Evacuate, Isolate, PowerCut, Reconnect, Restart, RestartDaemon, Round, Settle,
+            Step,
+        },
         checks::{Mark, Rule},
         host::Name::{self, A1, A2, B1, C1},
         world::{Setup, World},
@@ -162,4 +167,52 @@ fn a_vm_migrates_to_the_host_whose_instance_was_rejected() {
     world.play(&[Shared(Isolate(A1)), Shared(Boot(A1)), Unfence(A1)]);
     world.play(&[Shared(Reconnect), Shared(Boot(B1)), Resolve(A1)]);
     world.evacuate_to(B1);
+}
+
+/// Gives the command at each step of a restart migration in turn. Returns the rules that this breaks.
+fn during_a_restart(options: Options, command: Command) -> BTreeSet<Rule> {
+    let mut world = world(1, false, options);
+    world.trace = None;
+    assert!(world.run_command(Shared(Restart(C1))));
+    let mut broken = BTreeSet::new();
+    while world.running() != [C1] {
+        world.apply(Step);
+        let mut copy = world.clone();
+        if copy.run_command(command) {
+            copy.apply(Settle);
+            copy.run_command(Heal);
+            broken.extend(copy.audit.broken().map(|(rule, _)| *rule));
+        }
+    }
+    broken
+}
+
+#[test]
+fn a_start_or_a_crash_between_any_two_jobs_breaks_no_rule() {
+    for command in [Start(A1), Shared(RestartDaemon(A1)), Shared(PowerCut(A1))] {
+        assert_eq!(during_a_restart(Options::default(), command), [].into(), "{command:?}");
+    }
+}
+
+#[test]
+fn the_checks_find_a_gate_that_lists_its_marks_before_it_publishes_its_fences() {
+    let options = Options { lists_marks_first: true, ..Options::default() };
+    assert!(during_a_restart(options, Start(A1)).contains(&Rule::FollowsSpecification));
+}
+
+#[test]
+fn the_checks_find_a_paused_copy_for_which_no_command_is_named() {
+    let mut world = world(0, false, Options::default());
+    world.set_domain(A1, Some(Copy::Paused));
+    world.check_not_stuck();
+    assert_eq!(world.audit.broken().map(|(rule, _)| *rule), Some(Rule::NotStuckSilently));
+}
+
+#[test]
+fn a_copy_that_a_migration_has_left_paused_is_named_with_its_command() {
+    let mut world = world(1, false, Options::default());
+    world.set_domain(C1, Some(Copy::Paused));
+    world.check_not_stuck();
+    assert_eq!(world.audit.broken(), None, "{:#?}", world.trace);
+    assert!(world.named().contains(&crate::advice::Advice::Destroy), "{:#?}", world.trace);
 }

@@ -17,10 +17,6 @@ const COMMANDS: usize = 24;
 
 /// Runs the strict walk of a seed, and heals the world at its end.
 pub fn walk(seed: u64, is_traced: bool) -> Walk {
-    walk_with(seed, is_traced, false)
-}
-
-pub(super) fn walk_with(seed: u64, is_traced: bool, lists_marks_first: bool) -> Walk {
     let mut random = SplitMix::named(seed, "permits");
     let setup = Setup {
         hosts: *random.pick(&[3, 4, 4]),
@@ -34,7 +30,7 @@ pub(super) fn walk_with(seed: u64, is_traced: bool, lists_marks_first: bool) -> 
         has_newcomer: setup.hosts == 4 && random.permille(400),
         has_manager: setup.hosts == 4 && setup.shares_disks && random.permille(600),
         is_careless: random.permille(150),
-        lists_marks_first,
+        lists_marks_first: false,
     };
     Walk::of(World::strict_world(setup, options, is_traced), |world| wander(world, &mut random))
 }
@@ -55,7 +51,8 @@ pub(super) fn wander(world: &mut World, random: &mut SplitMix) {
         }
         (0..random.below(20)).for_each(|_| _ = world.apply(Action::Step));
     }
-    for _ in 0..COMMANDS {
+    let examined = random.clone().below(COMMANDS as u64);
+    for index in 0..COMMANDS as u64 {
         let command = loop {
             let (command, traced) =
                 (draw(world, random, omitted), world.trace.as_ref().map(Vec::len));
@@ -76,6 +73,9 @@ pub(super) fn wander(world: &mut World, random: &mut SplitMix) {
         for _ in 0..random.below(steps) {
             world.apply(Action::Step);
             world.strike_between_jobs(random);
+        }
+        if index == examined {
+            world.in_copy(World::check_not_stuck);
         }
         if world.audit.broken().is_some() {
             return;

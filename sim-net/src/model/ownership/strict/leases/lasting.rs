@@ -49,23 +49,17 @@ impl World {
 
     /// `loses_site`: whether an armed VM then loses its site, and not only its host.
     pub(super) fn examine(&mut self, left: Option<Left>, loses_site: bool) {
-        let mut world = self.clone();
-        world.log(|_| format!("in a copy, what is left is {left:?}"));
-        world.keep_faults(left);
-        world.pass(world.longest_lease() * NOTICED_AFTER);
-        left.into_iter().for_each(|left| world.check_runs(left));
-        if let [owner] = world.running()[..] {
-            world.check_lease(owner);
-            world.check_armed(owner, loses_site);
-        }
-        self.adopt_findings(world);
-    }
-
-    fn adopt_findings(&mut self, copy: Self) {
-        match copy.audit.broken() {
-            Some(_) => *self = copy,
-            None => copy.audit.marks().iter().for_each(|mark| self.audit.mark(*mark)),
-        }
+        self.in_copy(|world| {
+            world.log(|_| format!("what is left is {left:?}"));
+            world.keep_faults(left);
+            world.pass(world.longest_lease() * NOTICED_AFTER);
+            left.into_iter().for_each(|left| world.check_runs(left));
+            world.check_not_stuck();
+            if let [owner] = world.running()[..] {
+                world.check_lease(owner);
+                world.check_armed(owner, loses_site);
+            }
+        });
     }
 
     fn keep_faults(&mut self, left: Option<Left>) {
@@ -129,7 +123,11 @@ impl World {
             }
             Left::Link(..) | Left::Arbiter => false,
         };
-        if self.names().any(is_in_doubt) {
+        // A promise can name an arbiter that was replaced and is gone, which is a second fault.
+        if self
+            .names()
+            .any(|it| is_in_doubt(it) || !self.can_withdraw(it) && self[it].owners() == [it])
+        {
             return;
         }
         let mut healed = self.clone();
@@ -161,17 +159,20 @@ impl World {
             .any(|able| !self.others(able).any(|it| self.talks_to(able, it) && objects(it)))
     }
 
-    /// A VM that stays unarmed depends on no lease, if its host can tell a grantor of each promise.
+    /// Whether a host reaches a grantor of each of its promises.
+    fn can_withdraw(&self, host: Name) -> bool {
+        let holder = self.at(host).guard.read_files();
+        holder.standing().all(|it| {
+            self.reaches_arbiter(host, it.arbiter) || self.talks_to(host, Name::of(it.taker))
+        })
+    }
+
+    /// A VM that stays unarmed depends on no lease.
     fn check_lease(&mut self, owner: Name) {
         let is_needless = |world: &Self| {
-            let holder = world.at(owner).guard.read_files();
-            let can_withdraw = holder.standing().all(|it| {
-                world.reaches_arbiter(owner, it.arbiter)
-                    || world.talks_to(owner, Name::of(it.taker))
-            });
-            let is_bound = holder.standing().next().is_some();
+            let is_bound = world.at(owner).guard.read_files().standing().next().is_some();
             is_bound
-                && can_withdraw
+                && world.can_withdraw(owner)
                 && world.running() == [owner]
                 && world.able(owner).next().is_none()
         };

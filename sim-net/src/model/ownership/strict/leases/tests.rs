@@ -420,3 +420,25 @@ fn the_checks_of_lasting_faults_find_planted_flaws() {
         }
     }
 }
+
+#[test]
+fn what_a_host_said_at_its_shutdown_ends_with_its_poll_through_the_arbiter() {
+    let mut world = world(SHORT);
+    world.give(&[ShutDown { host: A1, is_reboot: true }, lasting(Cut(A, B))], 5);
+    world.give(&[Plain(Shared(Boot(A1)))], 90);
+    world.expect(&[A1]);
+    assert!(matches!(world.stage(B1), Some(Stage::Watching(Some(_)))));
+    world.give(&[LoseSite(A)], 250);
+    world.expect(&[]);
+}
+
+#[test]
+fn a_hold_ends_if_another_host_reaches_the_owner() {
+    let mut world = world(SHORT);
+    world.give(&[LoseSite(A), lasting(Cut(A, B))], 0);
+    world.pass_until(Duration::from_secs(20), |it| {
+        it.stage(B1).is_some_and(|it| matches!(it, Stage::Ready(_)))
+    });
+    world.give(&[Plain(Shared(RestartDaemon(B1))), BootSite(A)], 60);
+    assert_eq!((world.running().len(), world.audit.broken()), (1, None), "{:#?}", world.trace);
+}

@@ -1,0 +1,29 @@
+//! Says why a VM stays as it is on this host, where neither its fence nor its migration says so.
+
+use alloc::{string::String, vec::Vec};
+use core::{ops::Deref, time::Duration};
+
+use super::{Permits, State};
+use crate::{ids::VmId, owner_terms::texts, time::Instant, vm::RunState};
+
+/// A guest that arrives or leaves by libvirt's own migration has its permit, or is gone, by then.
+const SETTLES_WITHIN: Duration = Duration::from_secs(15);
+
+impl<S: Deref<Target = State>> Permits<'_, S> {
+    pub(crate) fn stuck(&self, now: Instant) -> Vec<(VmId, String)> {
+        let refusals =
+            self.state.attempts.keys().filter_map(|vm| Some((*vm, self.last_refusal(*vm)?)));
+        let paused =
+            self.state.guests.vms().filter_map(|vm| Some((vm, self.paused_copy(now, vm)?)));
+        refusals.chain(paused).collect()
+    }
+
+    /// A migration that this host has forgotten, or has ended, can leave such a guest.
+    fn paused_copy(&self, now: Instant, vm: VmId) -> Option<String> {
+        let since =
+            self.listed(vm).filter(|it| it.state == RunState::Paused)?.unpermitted_since()?;
+        let is_open = self.state.legs.contains_key(&vm)
+            || self.stored(vm).is_some_and(|it| it.handover.is_some());
+        (now.since(since) >= SETTLES_WITHIN && !is_open).then(|| texts::paused_copy(&self.name(vm)))
+    }
+}
