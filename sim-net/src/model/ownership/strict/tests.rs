@@ -5,8 +5,8 @@ use lifeboat_protocol::{ownership::Fence, vm::Copy};
 use super::{
     super::{
         actions::Action::{
-            Boot, Evacuate, Isolate, PowerCut, Reconnect, Restart, RestartDaemon, Round, Settle,
-            Step,
+            Boot, Evacuate, Isolate, PowerCut, Reconnect, Restart, RestartDaemon, RestartInVain,
+            Round, Settle, Step,
         },
         checks::{Mark, Rule},
         host::Name::{self, A1, A2, B1, C1},
@@ -169,13 +169,15 @@ fn a_vm_migrates_to_the_host_whose_instance_was_rejected() {
     world.evacuate_to(B1);
 }
 
-/// Gives the command at each step of a restart migration in turn. Returns the rules that this breaks.
-fn during_a_restart(options: Options, command: Command) -> BTreeSet<Rule> {
-    let mut world = world(1, false, options);
+/// Gives the command at each step of a cold move in turn. Returns the rules that this breaks.
+fn during(moving: Command, command: Command) -> BTreeSet<Rule> {
+    let mut world = world(1, false, Options::default());
     world.trace = None;
-    assert!(world.run_command(Shared(Restart(C1))));
+    assert!(world.run_command(moving));
     let mut broken = BTreeSet::new();
-    while world.running() != [C1] {
+    let mut has_stopped = false;
+    while !has_stopped || world.running().is_empty() {
+        has_stopped |= world.running().is_empty();
         world.apply(Step);
         let mut copy = world.clone();
         if copy.run_command(command) {
@@ -189,15 +191,18 @@ fn during_a_restart(options: Options, command: Command) -> BTreeSet<Rule> {
 
 #[test]
 fn a_start_or_a_crash_between_any_two_jobs_breaks_no_rule() {
-    for command in [Start(A1), Shared(RestartDaemon(A1)), Shared(PowerCut(A1))] {
-        assert_eq!(during_a_restart(Options::default(), command), [].into(), "{command:?}");
+    for command in [Start(A1), Start(B1), Shared(RestartDaemon(A1)), Shared(PowerCut(A1))] {
+        for moving in [Shared(Restart(B1)), Shared(RestartInVain(B1)), MoveCold(A2)] {
+            assert_eq!(during(moving, command), [].into(), "{command:?}");
+        }
     }
 }
 
 #[test]
 fn the_checks_find_a_gate_that_lists_its_marks_before_it_publishes_its_fences() {
-    let options = Options { lists_marks_first: true, ..Options::default() };
-    assert!(during_a_restart(options, Start(A1)).contains(&Rule::FollowsSpecification));
+    let mut walks = (0..5000).map(|seed| super::walk::walk_with(seed, false, true));
+    let broken = walks.find_map(|it| it.broken);
+    assert_eq!(broken.map(|(rule, _)| rule), Some(Rule::FollowsSpecification));
 }
 
 #[test]

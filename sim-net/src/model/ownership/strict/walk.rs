@@ -17,6 +17,10 @@ const COMMANDS: usize = 24;
 
 /// Runs the strict walk of a seed, and heals the world at its end.
 pub fn walk(seed: u64, is_traced: bool) -> Walk {
+    walk_with(seed, is_traced, false)
+}
+
+pub(super) fn walk_with(seed: u64, is_traced: bool, lists_marks_first: bool) -> Walk {
     let mut random = SplitMix::named(seed, "permits");
     let setup = Setup {
         hosts: *random.pick(&[3, 4, 4]),
@@ -30,7 +34,7 @@ pub fn walk(seed: u64, is_traced: bool) -> Walk {
         has_newcomer: setup.hosts == 4 && random.permille(400),
         has_manager: setup.hosts == 4 && setup.shares_disks && random.permille(600),
         is_careless: random.permille(150),
-        lists_marks_first: false,
+        lists_marks_first,
     };
     Walk::of(World::strict_world(setup, options, is_traced), |world| wander(world, &mut random))
 }
