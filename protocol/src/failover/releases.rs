@@ -16,16 +16,18 @@ use crate::{
 const RELEASED_AFTER: u32 = 3;
 
 impl<S: Deref<Target = State>> Failover<'_, S> {
+    /// Whether this host has the promise. The arbiter may still lack it.
+    fn is_promised(&self, vm: VmId, host: NodeId) -> bool {
+        let promise = |arbiter| Promise { vm, taker: self.local.me, arbiter };
+        let tenant = self.state.grantor.tenant(host).zip(self.settings().arbiter);
+        tenant.is_some_and(|(it, arbiter)| it.has(&promise(arbiter)))
+    }
+
     /// The VMs whose owners need not depend on a lease from this host.
     pub(crate) fn released(&self, now: Instant) -> BTreeSet<VmId> {
-        let is_promised = |vm: VmId, owner: NodeId| {
-            let promise = |arbiter| Promise { vm, taker: self.local.me, arbiter };
-            let tenant = self.state.grantor.tenant(owner).zip(self.settings().arbiter);
-            tenant.is_some_and(|(it, arbiter)| it.has(&promise(arbiter)))
-        };
         let released = self.state.hindered.iter().filter(|(vm, (owner, since))| {
             now.since(*since) >= self.settings().lease * RELEASED_AFTER
-                || !is_promised(**vm, *owner)
+                || !self.is_promised(**vm, *owner)
         });
         released.map(|(vm, _)| *vm).collect()
     }
@@ -37,9 +39,10 @@ impl Failover<'_, &mut State> {
         let mut hindered = BTreeMap::from_iter(self.state.grantor.promised());
         for case in self.cases().filter(|it| it.choice.uses_leases) {
             let owner = case.roles.owner;
-            // An unreachable owner cannot deliver a promise that is missing.
+            // The owner's promise is an obstacle too if it does not get to both grantors.
+            let is_sent = self.is_promised(case.vm, owner) || !self.permits.is_up(now, owner);
             let is_hindered = self.could_recover(now, &case).is_err()
-                || !self.permits.is_up(now, owner) && self.could_excuse(now, &case, owner).is_err();
+                || is_sent && self.could_excuse(now, &case, owner).is_err();
             match is_hindered {
                 true => hindered.insert(case.vm, owner),
                 false => hindered.remove(&case.vm),

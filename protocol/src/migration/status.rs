@@ -199,6 +199,11 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             if known.is_some_and(|peer| !peer.heartbeat.host.hypervisor_up) {
                 return alloc::vec![Handover::SourceHypervisorDown { waits: &waits }.text()];
             }
+            if self.permits.has_source_lost_permit(arrival.id.vm) {
+                return alloc::vec![
+                    Handover::SourceForgot { waits: &waits, source: &source }.text()
+                ];
+            }
             return alloc::vec![Handover::SourceAlive { waits: &waits, source: &source }.text()];
         }
         if self.cluster.membership().liveness(now, arrival.id.source) == Liveness::Left {

@@ -64,12 +64,12 @@ use crate::{
     cluster::Cluster,
     effects::{Effects, Event},
     host::Host,
-    ids::{Incarnation, NodeId, VmId},
+    ids::{Incarnation, MoveId, NodeId, VmId},
     inventory::Inventories,
     leases::{Messages, Own},
     local::Local,
     outbox::Outbox,
-    owner_terms::{Facts, Order},
+    owner_terms::{Facts, Order, Refusal},
     time::Instant,
     wire::DecodeError,
 };
@@ -95,6 +95,8 @@ pub(crate) struct State {
     legs: BTreeMap<VmId, Leg>,
     asking: BTreeMap<VmId, Asking>,
     attempts: BTreeMap<VmId, Attempt>,
+    /// Why an operator's takeover has not ended a migration.
+    refusals: BTreeMap<VmId, (MoveId, Refusal)>,
     starts: BTreeMap<VmId, Start>,
     /// The seats that this host has asked for.
     wishes: BTreeMap<VmId, Wish>,

@@ -4,15 +4,24 @@ use alloc::{string::String, vec::Vec};
 use core::{ops::Deref, time::Duration};
 
 use super::{Permits, State};
-use crate::{ids::VmId, owner_terms::texts, time::Instant, vm::RunState};
+use crate::{
+    effects::Effects,
+    ids::VmId,
+    output::NoticeKind,
+    owner_terms::{Refusal, texts},
+    time::Instant,
+    vm::RunState,
+};
 
 /// A guest that arrives or leaves by libvirt's own migration has its permit, or is gone, by then.
 const SETTLES_WITHIN: Duration = Duration::from_secs(15);
 
 impl<S: Deref<Target = State>> Permits<'_, S> {
     pub(crate) fn stuck(&self, now: Instant) -> Vec<(VmId, String)> {
+        let is_open = |vm, id| self.state.legs.get(vm).is_some_and(|leg| leg.id == id);
+        let refusals = self.state.refusals.iter().filter(|(vm, (id, _))| is_open(*vm, *id));
         let refusals =
-            self.state.attempts.keys().filter_map(|vm| Some((*vm, self.last_refusal(*vm)?)));
+            refusals.map(|(vm, (_, why))| (*vm, texts::not_taken_over(&self.name(*vm), why)));
         let paused =
             self.state.guests.vms().filter_map(|vm| Some((vm, self.paused_copy(now, vm)?)));
         refusals.chain(paused).collect()
@@ -25,5 +34,14 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let is_open = self.state.legs.contains_key(&vm)
             || self.stored(vm).is_some_and(|it| it.handover.is_some());
         (now.since(since) >= SETTLES_WITHIN && !is_open).then(|| texts::paused_copy(&self.name(vm)))
+    }
+}
+
+impl Permits<'_, &mut State> {
+    /// `--declare-dead` does not wait for its takeover, so the refusal stays in view while the migration is open.
+    pub(super) fn report_refusal(&mut self, vm: VmId, why: &Refusal, fx: &mut Effects) {
+        fx.notice(NoticeKind::Rejected, texts::not_taken_over(&self.name(vm), why));
+        let migration = self.state.legs.get(&vm).map(|leg| leg.id);
+        self.state.refusals.extend(migration.map(|id| (vm, (id, why.clone()))));
     }
 }

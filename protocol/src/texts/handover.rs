@@ -132,6 +132,9 @@ texts! {
         "{waits} because its hypervisor does not answer; restart libvirt there",
     SourceAlive { waits: &'a str, source: &'a str } [AwaitingCommit] =>
         "{waits}; run `lifeboat status` on {source}",
+    SourceForgot { waits: &'a str, source: &'a str } [AwaitingCommit] =>
+        "{waits}, and has lost its record of it; if `virsh list --all` there lacks the VM, run \
+         `lifeboat recover --from {source}`",
     SourceStopped { waits: &'a str } [AwaitingCommit] =>
         "{waits} because its daemon was stopped; run `systemctl start lifeboat` there",
     SourceSiteUnreachable { waits: &'a str, site: &'a str, source: &'a str, me: &'a str } [AwaitingCommit] =>

@@ -27,6 +27,8 @@ needs_no_lease() { says a1 failover 'any(.hosts[]; .name == "a1" and .leased_vms
 echo '== the VM is shut off'
 virsh_at a1 destroy db
 expect_unarmed 'shut off'
+lifeboat failover resume
+enable_failover a1 db --max-data-loss 10m
 virsh_at a1 start db
 await_armed db a1 b1
 

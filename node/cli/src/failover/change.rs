@@ -77,6 +77,12 @@ async fn settle(daemon: &Daemon, pending: impl Fn(&Failovers) -> Option<Problem>
     }
 }
 
+/// The failover of such a VM is armed only once it runs, so no command waits for that.
+fn is_shut_off(listed: &[VmInfo], id: &str) -> bool {
+    let mut copies = listed.iter().filter(|it| it.id == id).peekable();
+    copies.peek().is_some() && copies.all(|it| it.run_state == "shut_off")
+}
+
 fn unarmed(state: &Failovers, is_meant: impl Fn(&str) -> bool) -> Option<Problem> {
     let vm = state.vms.iter().find(|it| is_meant(&it.id) && it.state.needs_attention())?;
     vm.problem.as_ref().map(|it| it.reworded(|why| format!("for {}, {why}", vm.name)))
@@ -149,7 +155,8 @@ pub(super) async fn enable(daemon: &Daemon, mut args: Enable) -> Changed {
         let overridden =
             || problem!(ConfigDiffers, "this host does not apply it; see `lifeboat config show`");
         let released = || leased(state, |id| is_meant(id) && (args.fence_only || args.report_only));
-        (!is_applied).then(overridden).or_else(|| unarmed(state, is_meant)).or_else(released)
+        let unarmed = || unarmed(state, |id| is_meant(id) && !is_shut_off(&listed, id));
+        (!is_applied).then(overridden).or_else(unarmed).or_else(released)
     })
     .await
 }
@@ -255,12 +262,15 @@ pub(super) async fn pause(daemon: &Daemon) -> Changed {
 
 pub(super) async fn resume(daemon: &Daemon) -> Changed {
     set(daemon, vec![(PAUSED.into(), Some("no".into()))]).await?;
+    let listed: Vec<VmInfo> = daemon.ask(&Request::Vms).await?;
     settle(daemon, |state| {
         let is_behind = state.vms.iter().any(|it| it.state == State::Paused);
         let behind = is_behind.then(|| {
             problem!(ConfigDiffers, "a host has it paused; see `lifeboat config show` there")
         });
-        is_overridden(state, false).or(behind).or_else(|| unarmed(state, |_| true))
+        is_overridden(state, false)
+            .or(behind)
+            .or_else(|| unarmed(state, |id| !is_shut_off(&listed, id)))
     })
     .await
 }

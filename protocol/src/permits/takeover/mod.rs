@@ -5,7 +5,7 @@
 mod checks;
 mod recovery;
 
-use alloc::{boxed::Box, collections::BTreeSet, string::String, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeSet, vec::Vec};
 use core::{ops::Deref, time::Duration};
 
 use super::{
@@ -19,8 +19,7 @@ use super::{
 use crate::{
     effects::Effects,
     ids::{NodeId, VmId},
-    output::NoticeKind,
-    owner_terms::{Cause, Progress, Recovery, RecoveryOrder, Refusal, texts},
+    owner_terms::{Cause, Progress, Recovery, RecoveryOrder, Refusal},
     time::Instant,
 };
 
@@ -88,16 +87,6 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     pub(super) fn is_taking_over(&self, vm: VmId) -> bool {
         matches!(self.state.attempts.get(&vm), Some(Attempt::Polling(_)))
             || self.stored(vm).is_some_and(|it| it.recovering.is_some())
-    }
-
-    /// Why the last takeover here has failed, while the migration is open that it was to end.
-    pub(super) fn last_refusal(&self, vm: VmId) -> Option<String> {
-        match self.state.attempts.get(&vm)? {
-            Attempt::Refused(why) if self.state.legs.contains_key(&vm) => {
-                Some(texts::not_taken_over(&self.name(vm), why))
-            }
-            _ => None,
-        }
     }
 
     pub(crate) fn can_take_over(&self) -> bool {
@@ -226,6 +215,7 @@ impl Permits<'_, &mut State> {
             has_assumed_seat: false,
         };
         self.state.reviewed_at = None;
+        self.state.refusals.remove(&vm);
         self.state.attempts.insert(vm, Attempt::Polling(Box::new(takeover)));
         match self.state.attempts.get_mut(&vm) {
             Some(Attempt::Polling(takeover)) => Ok(takeover),
@@ -325,9 +315,7 @@ impl Permits<'_, &mut State> {
             }
             match self.begin_takeover(now, vm, Cause::Unfenced, terms.clone()) {
                 Ok(it) => it.uncommitted = uncommitted.iter().find(|it| it.vm == vm).cloned(),
-                Err(why) => {
-                    fx.notice(NoticeKind::Rejected, texts::not_taken_over(&self.name(vm), &why))
-                }
+                Err(why) => self.report_refusal(vm, &why, fx),
             }
         }
     }
@@ -390,7 +378,7 @@ impl Permits<'_, &mut State> {
             self.act(vm, fx, Rules::give_up);
         }
         if matches!(self.state.attempts.get(&vm), Some(Attempt::Polling(it)) if !it.is_automatic) {
-            fx.notice(NoticeKind::Rejected, texts::not_taken_over(&self.name(vm), &why));
+            self.report_refusal(vm, &why, fx);
         }
         self.state.attempts.insert(vm, Attempt::Refused(why));
         self.state.reviewed_at = None;

@@ -24,6 +24,8 @@ use super::{
 use crate::random::SplitMix;
 
 const FOR_EVER: Duration = Duration::from_secs(3600);
+/// The model's leases are short, so the time until a loss is detected counts towards the limit on data loss.
+const DETECTED_WITHIN: Duration = Duration::from_secs(15);
 /// In leases: until all hosts have noticed the faults, and until they have done what those call for.
 const NOTICED_AFTER: u32 = 3;
 const SETTLED_AFTER: u32 = 8;
@@ -118,8 +120,10 @@ impl World {
             Left::Host(off) => {
                 self[host].owners().contains(&off)
                     || self.strict.as_ref().is_some_and(|it| it.spec.last == Some(off))
-                    || matches!(&self[host].gate.published, Some(Some(Fence::Held(_))))
-                        && self[host].asks(|node| !node.is_suspended(VM))
+                    || matches!(
+                        &self[host].gate.published,
+                        Some(Some(Fence::Held(_) | Fence::HandedOver(_)))
+                    ) && self[host].asks(|node| !node.is_suspended(VM))
             }
             Left::Link(..) | Left::Arbiter => false,
         };
@@ -190,11 +194,12 @@ impl World {
 
     /// A VM that is armed, and stays so for a moment, is recovered if its host is lost now.
     fn check_armed(&mut self, owner: Name, loses_site: bool) {
-        if !self.is_armed(owner) || self.running() != [owner] {
+        let is_tight = self.leases().terms.choice.max_data_loss < DETECTED_WITHIN;
+        if is_tight || !self.is_armed(owner) || self.running() != [owner] {
             return;
         }
         let mut later = self.clone();
-        later.pass(self.longest_lease() / 2);
+        later.pass(DETECTED_WITHIN);
         if !later.is_armed(owner) {
             return;
         }
