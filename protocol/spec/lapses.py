@@ -1,8 +1,8 @@
 """Lapses: when a host may keep its permit although its leases have ended.
 
-The arbiter gives each holder a *session*, a number that it sends with every grant. The session ends
-before the arbiter vouches for that holder, and no session is used twice. So two grants with the same
-session show that nobody has excused the holder in between.
+The arbiter gives each holder a *session*, a number that it sends with every grant. The session
+ends before the arbiter vouches for that holder, and no session is used twice. So two grants with
+the same session show that nobody has excused the holder in between.
 
 This model has no time. `leases.py` proves what it assumes: the arbiter holds a host only after its
 lease has ended, and that host has noticed the lapse before it is excused.
@@ -41,7 +41,13 @@ def arbiter(s: Values, without: str | None) -> Iterator[Action]:
     yield Action(
         "grant",
         Not(s["held"]),
-        {"issued": s["issued"] + 1, "session": session, "stored": session, "sent": session, "valid": True},
+        {
+            "issued": s["issued"] + 1,
+            "session": session,
+            "stored": session,
+            "sent": session,
+            "valid": True,
+        },
     )
     # The arbiter of an earlier release has no sessions.
     yield Action("grant_plain", Not(s["held"]), {"sent": 0, "valid": True})

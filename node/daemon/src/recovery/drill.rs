@@ -111,7 +111,10 @@ fn chosen(
     request: &Test,
 ) -> Result<BTreeMap<VmId, String>, Refusal> {
     let mut vms = points::named(seen, reports, &request.vms)?;
-    let (from, to) = (seen.named(&request.from)?, seen.named(&request.to)?);
+    let (from, to) = (
+        seen.named(&request.from).map_err(Refusal::wrong)?,
+        seen.named(&request.to).map_err(Refusal::wrong)?,
+    );
     let fits = |hosts: &BTreeSet<&str>, host: &str| hosts.is_empty() || hosts.contains(host);
     let mut replicas = list::join(reports);
     // `recover` leaves out a VM that has been deleted, too.

@@ -67,7 +67,12 @@ pub(crate) async fn protect(
     if request.every_s == Some(0) {
         return Err(Refusal::wrong("the interval must be at least 1s"));
     }
-    let allowed = request.to.as_ref().map(|to| seen.named(std::slice::from_ref(to))).transpose()?;
+    let allowed = request
+        .to
+        .as_ref()
+        .map(|to| seen.named(std::slice::from_ref(to)))
+        .transpose()
+        .map_err(Refusal::wrong)?;
     let is_here = |one: &&VmView| one.vm.state != VmState::Arriving;
     let known = seen.vms.iter().filter(is_here).map(Known::of);
     let chosen = choose(seen, &request.chosen, known.collect())?;
@@ -102,8 +107,11 @@ pub(crate) async fn protect(
     };
     let mut changed = Changed::default();
     // Their VMs may be unknown here.
-    for host in
-        seen.named(&request.chosen.from)?.into_iter().filter(|it| !reports.contains_key(*it))
+    for host in seen
+        .named(&request.chosen.from)
+        .map_err(Refusal::wrong)?
+        .into_iter()
+        .filter(|it| !reports.contains_key(*it))
     {
         changed.failures.push(problem!(
             HostUnreachable,
@@ -411,7 +419,7 @@ fn choose(seen: &Snapshot, chosen: &Chosen, mut known: Vec<Known>) -> Result<Vec
     if chosen.vms.is_empty() && chosen.groups.is_empty() && chosen.from.is_empty() {
         return wrong("name VMs, a group with --group, or a site or host with --from".into());
     }
-    let hosts = seen.named(&chosen.from)?;
+    let hosts = seen.named(&chosen.from).map_err(Refusal::wrong)?;
     // Of two hosts that list a VM, one may have only a stale definition or an unfinished migration.
     known.sort_by_key(|vm| {
         let is_reachable = seen.host(&vm.host).is_some_and(snapshot::is_reachable);

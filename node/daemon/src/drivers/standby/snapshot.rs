@@ -11,7 +11,6 @@ use lifeboat_protocol::{
 };
 
 use crate::{
-    api::answer::Refusal,
     drivers::{clock, hypervisor::convert},
     legible,
 };
@@ -86,16 +85,16 @@ impl Snapshot {
     }
 
     /// The hosts that names of sites and hosts stand for.
-    pub(crate) fn named(&self, names: &[String]) -> Result<BTreeSet<&str>, Refusal> {
+    pub(crate) fn named(&self, names: &[String]) -> Result<BTreeSet<&str>, String> {
         let mut all = BTreeSet::new();
         for name in names {
             let mut hosts =
                 self.hosts.iter().filter(|it| it.site == *name || it.name == *name).peekable();
             if hosts.peek().is_none() {
                 let name = legible::name(name);
-                return Err(Refusal::wrong(format!(
+                return Err(format!(
                     "there is no site or host {name}; `lifeboat status` lists them"
-                )));
+                ));
             }
             all.extend(hosts.map(|host| host.name.as_str()));
         }

@@ -77,7 +77,7 @@ impl Recovery<'_> {
             former.retain(|host| self.seen.host(host).is_none());
             match self.seen.named(std::slice::from_ref(name)) {
                 Ok(members) => all.extend(members.into_iter().map(String::from)),
-                Err(refusal) if former.is_empty() => return Err(refusal),
+                Err(why) if former.is_empty() => return Err(Refusal::wrong(why)),
                 Err(_) => {}
             }
             all.extend(former.into_iter().cloned());

@@ -97,7 +97,7 @@ pub(crate) async fn forecast(
     seen: &Snapshot,
     Recover { from, to, vms, at_ms, .. }: Recover,
 ) -> Result<Recoveries, Refusal> {
-    let seen = seen.without(&seen.named(&from)?);
+    let seen = seen.without(&seen.named(&from).map_err(Refusal::wrong)?);
     let request = Recover { from, to, vms, at_ms, ..Recover::default() };
     let Recovery { lost_hosts, vms, .. } =
         plan(client, decider, &seen, &request, &[], Mode::Forecast).await?.recovery;

@@ -120,7 +120,7 @@ async fn plan(
     if request.from.is_empty() && !request.replace {
         return Err(Refusal::wrong("name the lost site or hosts with --from"));
     }
-    let allowed = seen.named(&request.to)?;
+    let allowed = seen.named(&request.to).map_err(Refusal::wrong)?;
     let reports = list::reports(client, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
     let (mut targets, unready): (Vec<_>, Vec<_>) =
         seen.reachable().partition(|it| it.vms_told && reports.contains_key(&it.name));
