@@ -18,10 +18,10 @@ struct State {
 }
 
 impl Interrupt {
-    /// Fails if it has been triggered already.
+    /// Fails if it has been triggered already, and then closes the socket.
     pub(crate) fn watch(&self, socket: &impl AsFd) -> io::Result<()> {
         self.state().sockets.push(socket.as_fd().try_clone_to_owned()?);
-        self.check()
+        self.check().inspect_err(|_| self.close_sockets())
     }
 
     pub(crate) fn trigger(&self, reason: &'static str) {
@@ -42,5 +42,22 @@ impl Interrupt {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("nothing panics under this lock")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{io::Read, os::unix::net::UnixStream};
+
+    use super::*;
+
+    #[test]
+    fn a_socket_that_comes_after_the_trigger_does_not_stay_open() {
+        let (interrupt, (own, mut peer)) = (Interrupt::default(), UnixStream::pair().unwrap());
+        interrupt.trigger("it was interrupted");
+        assert!(interrupt.watch(&own).is_err());
+        drop(own);
+        peer.set_nonblocking(true).unwrap();
+        assert_eq!(peer.read(&mut [0]).unwrap(), 0);
     }
 }

@@ -6,6 +6,7 @@
 use std::{
     collections::BTreeSet,
     fs, io,
+    net::Shutdown,
     os::unix::net::UnixStream,
     path::{Path, PathBuf},
     sync::{Arc, mpsc},
@@ -122,7 +123,10 @@ impl Backup {
         let stream = UnixStream::connect(&self.socket).map_err(at(&self.socket))?;
         self.interrupt.watch(&stream)?;
         let context = if dirty { Context::Dirty(EXPORTED_BITMAP) } else { Context::Zeros };
+        // QEMU 7.2 hangs at the job's end while a client has neither finished its handshake nor left.
+        let handle = stream.try_clone()?;
         Nbd::open(stream, item.target.as_deref().unwrap_or_default(), context)
+            .inspect_err(|_| _ = handle.shutdown(Shutdown::Both))
     }
 }
 
