@@ -62,9 +62,6 @@ impl World {
     fn give_report(&mut self, host: Name, report: Report, answers_wishes: bool) {
         let (now, lapse) = (self.clock(host), report.lapsed_at(VM));
         let was_suspended = self[host].asks(|node| node.is_suspended(VM));
-        if answers_wishes {
-            self.follow_lapse(host);
-        }
         self.call(host, |node| node.set_lease_report(now, report, answers_wishes));
         self.follow_lapse(host);
         if was_suspended
@@ -95,6 +92,7 @@ impl World {
     }
 
     pub(super) fn exchange_wishes(&mut self, host: Name) -> Option<()> {
+        self.follow_lapse(host);
         let now = self.is_turn(host, 2).then(|| self.clock(host))?;
         let (wishes, guests) = (self.call(host, |node| node.take_wishes(now))?, self.guests(host));
         self.ask_guard(host, |holder, now| holder.wish(now, wishes, &guests))?;
