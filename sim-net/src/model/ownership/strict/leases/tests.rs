@@ -423,11 +423,14 @@ fn the_checks_of_lasting_faults_find_planted_flaws() {
 
 #[test]
 fn what_a_host_said_at_its_shutdown_ends_with_its_poll_through_the_arbiter() {
-    let mut world = world(SHORT);
+    // A second host of site A would disarm the VM by itself.
+    let setup = Setup { hosts: 3, standbys: 1, shares_disks: false };
+    let mut world = World::with_leases(setup, SHORT, 1, true);
+    assert!(world.await_arming());
     world.give(&[ShutDown { host: A1, is_reboot: true }, lasting(Cut(A, B))], 5);
     world.give(&[Plain(Shared(Boot(A1)))], 90);
     world.expect(&[A1]);
-    assert!(matches!(world.stage(B1), Some(Stage::Watching(Some(_)))));
+    assert!(matches!(world.stage(B1), Some(Stage::Watching(Some(Obstacle::DataTooOld(_))))));
     world.give(&[LoseSite(A)], 250);
     world.expect(&[]);
 }
