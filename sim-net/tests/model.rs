@@ -395,6 +395,7 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
         "declared dead",
         "refused",
         "stuck VM",
+        "boot order",
     ] {
         assert!(marks.iter().any(|it| it.contains(mark)), "no walk has {mark}");
     }
@@ -423,6 +424,8 @@ fn lease_walks_hold_and_reach_every_kind_of_failover() {
         "unarmed VM withdrawn",
         "kept through a lapse",
         "promises withdrawn",
+        "boot order",
+        "another left running",
     ] {
         assert!(marks.iter().any(|it| it.contains(mark)), "no walk has {mark}");
     }

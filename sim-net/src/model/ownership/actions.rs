@@ -11,9 +11,10 @@ use lifeboat_protocol::{
 
 use super::{
     checks::Mark,
-    host::{Failing, Host, Name, Recovering, VM, VM_NAME},
+    host::{Failing, Host, Name, Recovering},
     network::Network,
     planted::Planted,
+    vms::name_of,
     world::{Event, World},
 };
 
@@ -106,7 +107,9 @@ impl World {
             Action::Reconnect => self.network = Network::default(),
             Action::Damage(host) => self[host].is_damaged = true,
             Action::Fail(host, step) => self[host].failing = Some(step),
-            Action::Round => self.names().for_each(|host| self[host].is_round_due = true),
+            Action::Round => {
+                self.for_each_vm(|it| it.names().for_each(|host| it[host].is_round_due = true));
+            }
             Action::Evacuate(to) => self.evacuate(to, Consent::Never)?,
             Action::Restart(to) => self.evacuate(to, Consent::Always)?,
             Action::RestartInVain(to) => {
@@ -148,12 +151,15 @@ impl World {
 
     fn cut_power(&mut self, host: Name) {
         self.stop_daemon(host);
-        let one = &mut self[host];
-        (one.has_power, one.probing, one.prepared) = (false, None, None);
-        (one.gate.published, one.gate.is_wanted) = (None, false);
-        // libvirt forgets why a domain is shut off.
-        one.domain = one.domain.filter(|it| *it != Copy::Incoming).map(|_| Copy::ShutOff);
-        self.break_migration_of(host);
+        self[host].has_power = false;
+        self.for_each_vm(|world| {
+            let one = &mut world[host];
+            (one.probing, one.prepared) = (None, None);
+            (one.gate.published, one.gate.is_wanted) = (None, false);
+            // libvirt forgets why a domain is shut off.
+            one.domain = one.domain.filter(|it| *it != Copy::Incoming).map(|_| Copy::ShutOff);
+            world.break_migration_of(host);
+        });
         self.note_power_cut(host);
     }
 
@@ -195,13 +201,14 @@ impl World {
             self[host].recovering = boots.then_some(Recovering::Ended);
             return Some(());
         }
-        let arrival = one.daemon.as_ref()?.arrivals().get(VM).map(|it| Name::of(it.id.source));
+        let arrival =
+            one.daemon.as_ref()?.arrivals().get(self.vm()).map(|it| Name::of(it.id.source));
         require(one.replica.is_some() || arrival.is_some() && one.domain.is_some())?;
         let source = arrival.or(one.replica.as_ref().map(|(source, _)| *source));
         let from = one.owners().into_iter().find(|it| *it != host).or(source)?;
         require(!(self[from].is_removed && self.has(Planted::RemovedHostUnknown)))?;
         let silent = || self.others(host).filter(|it| *it != from && !self.reaches(host, *it));
-        let mut order = RecoveryOrder::new(VM, VM_NAME, from.text());
+        let mut order = RecoveryOrder::new(self.vm(), name_of(self.vm()), from.text());
         order.shares_disks = self.setup.shares_disks;
         order.is_not_held = matches!(action, Action::RecoverNotHeld(_));
         if matches!(action, Action::RecoverWithout(_)) {
@@ -222,6 +229,7 @@ impl World {
     }
 
     fn unfence(&mut self, host: Name, is_not_held: bool) -> Option<()> {
+        let vm = self.vm();
         // The unfinished recovery of a removed host fences a running VM too.
         let one = &self[host];
         require((one.is_shut_off() || is_not_held && one.runs()) && !one.is_removed)?;
@@ -233,8 +241,8 @@ impl World {
             return Some(());
         }
         let result = self.call(host, |node| match is_not_held {
-            true => node.unfence_not_held(now, VM),
-            false => node.unfence(now, VM),
+            true => node.unfence_not_held(now, vm),
+            false => node.unfence(now, vm),
         })?;
         self.accepted(host, result)?;
         for other in self.others(host).filter(|_| is_not_held) {
@@ -246,10 +254,11 @@ impl World {
     }
 
     fn resolve(&mut self, keep: Name) -> Option<()> {
+        let vm = self.vm();
         let (now, owners) = (self.now, self[keep].owners());
         let rival = owners.iter().copied().find(|it| *it != keep)?;
         let host = if self.has(Planted::ChoiceIgnored) { rival } else { keep };
-        let result = self.call(host, |node| node.keep_instance(now, VM))?;
+        let result = self.call(host, |node| node.keep_instance(now, vm))?;
         self.accepted(host, result)?;
         self.audit.note_choice(keep, owners);
         Some(())
@@ -276,7 +285,7 @@ impl World {
         require(!self[host].has_power && !self[host].is_removed)?;
         let invites = |it: Name| self[it].view().is_some() && self.network.connects(host, it);
         require(self.members().any(invites))?;
-        let wiped: Host = std::mem::take(&mut self[host]);
+        let wiped = self[host].wipe();
         self.audit.note_wipe(&wiped.disk | &wiped.kept);
         self.boot(host);
         Some(())
@@ -288,11 +297,12 @@ impl World {
         let is_alone = !self.others(host).any(|it| self[it].is_active());
         let is_in_use = one.owners() == [host] && (one.gate.is_guarded || is_alone)
             || one.autostarts && one.gate.is_guarded && is_alone;
-        let arrival = one.daemon.as_ref().and_then(|node| node.arrivals().get(VM));
+        let arrival = one.daemon.as_ref().and_then(|node| node.arrivals().get(self.vm()));
         let source = arrival.filter(|it| it.committed).map(|it| Name::of(it.id.source));
         // These rules may end a committed arrival before its boot. Its source still has the commit.
         let has_committed = |other: &Name| {
-            let departure = self[*other].daemon.as_ref().and_then(|node| node.departures().get(VM));
+            let departure =
+                self[*other].daemon.as_ref().and_then(|node| node.departures().get(self.vm()));
             departure.is_some_and(|it| it.to == host.id() && matches!(it.phase, Phase::Gone { .. }))
         };
         let is_recovered = one.view().is_some_and(|it| it.awaits_boot_from.is_some());

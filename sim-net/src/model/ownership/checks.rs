@@ -2,10 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lifeboat_protocol::{EvacuationId, ownership::RecoveryOrder, vm::Copy};
+use lifeboat_protocol::{
+    EvacuationId, VmId,
+    ownership::RecoveryOrder,
+    vm::{Copy, Outcome},
+};
 
 use super::{
-    host::{Name, VM, Writes},
+    host::{Name, Writes},
+    vms::{PerVm, name_of},
     world::World,
 };
 
@@ -123,6 +128,8 @@ pub(super) enum Mark {
     Released,
     Resumed,
     ArmedAndRecovered,
+    BootedInOrder,
+    LeasesDiffer,
 }
 
 impl Mark {
@@ -154,6 +161,10 @@ impl Mark {
             Self::Misled => "ownership: a confirmation was false",
             Self::Unrecoverable => "ownership: no copy was left to heal",
             Self::Advised => "ownership: status named a command for a stuck VM",
+            Self::BootedInOrder => "ownership: a recovery waited for the boot order",
+            Self::LeasesDiffer => {
+                "leases: one guest stopped by its guard, and another left running"
+            }
             Self::Armed => "leases: failover armed",
             Self::LeaseEnded => "leases: recovered after the end of a lease",
             Self::PoweredOff => "leases: recovered after fencing",
@@ -179,6 +190,11 @@ impl Mark {
 pub(super) struct Audit {
     broken: Option<(Rule, String)>,
     marks: BTreeSet<Mark>,
+    vm: PerVm<VmAudit>,
+}
+
+#[derive(Debug, Clone, Default, Hash)]
+struct VmAudit {
     /// Whether a confirmation was wrong since the last healing.
     is_misled: bool,
     /// Hosts that `--without` has named, each with the epoch then. Nobody may take the VM there in ignorance.
@@ -192,6 +208,10 @@ pub(super) struct Audit {
 }
 
 impl Audit {
+    pub(super) fn turn_to(&mut self, vm: VmId) {
+        self.vm.turn_to(vm);
+    }
+
     pub(super) fn broken(&self) -> Option<&(Rule, String)> {
         self.broken.as_ref()
     }
@@ -205,25 +225,26 @@ impl Audit {
     }
 
     pub(super) fn note_choice(&mut self, keep: Name, owners: Vec<Name>) {
-        self.rejected.extend(owners.into_iter().filter(|it| *it != keep));
+        self.vm.rejected.extend(owners.into_iter().filter(|it| *it != keep));
         self.mark(Mark::Resolved);
     }
 
     pub(super) fn note_wipe(&mut self, writes: Writes) {
-        self.wiped.extend(writes);
+        self.vm.wiped.extend(writes);
         self.mark(Mark::Reinstalled);
     }
 
     pub(super) fn note_arrival(&mut self, from: Name, to: Name) {
         // A source that hears late of its VM names the host to which that has migrated on.
-        let earlier = self.arrivals.iter().filter(|it| it.1 == from).map(|it| (it.0, to));
-        self.arrivals.extend(Vec::from_iter(earlier.chain([(from, to)])));
+        let earlier = self.vm.arrivals.iter().filter(|it| it.1 == from).map(|it| (it.0, to));
+        let all = Vec::from_iter(earlier.chain([(from, to)]));
+        self.vm.arrivals.extend(all);
     }
 
     pub(super) fn note_healing(&mut self) {
-        self.is_misled = false;
-        self.excluded.clear();
-        self.rejected.clear();
+        self.vm.is_misled = false;
+        self.vm.excluded.clear();
+        self.vm.rejected.clear();
         self.mark(Mark::Healed);
     }
 }
@@ -233,6 +254,10 @@ impl World {
         for host in self.names() {
             self.log(|world| format!("  {host:?} ends with {}", world.describe_end(host)));
         }
+        let what = match self.vms() {
+            [_] => what,
+            _ => format!("{}: {what}", name_of(self.vm())),
+        };
         self.log(|_| format!("BROKEN: {}: {what}", rule.text()));
         self.audit.broken.get_or_insert((rule, what));
     }
@@ -240,8 +265,8 @@ impl World {
     /// Called after each start and each copy, so that a running guest always has a write that exists nowhere else.
     pub(super) fn write(&mut self, host: Name) {
         if self[host].runs() && !self.setup.shares_disks {
-            self.audit.writes += 1;
-            let write = self.audit.writes;
+            self.audit.vm.writes += 1;
+            let write = self.audit.vm.writes;
             self[host].disk.insert(write);
             self.note_write(host);
         }
@@ -252,14 +277,14 @@ impl World {
             return self.check_strict_start(host);
         }
         match self.others(host).find(|other| self[*other].runs()) {
-            Some(_) if self.audit.is_misled => self.audit.mark(Mark::RanTwice),
+            Some(_) if self.audit.vm.is_misled => self.audit.mark(Mark::RanTwice),
             Some(other) => self.fail(Rule::OneInstance, format!("{host:?} beside {other:?}")),
             None => {}
         }
     }
 
     pub(super) fn check_stop(&mut self, host: Name) {
-        if self[host].domain == Some(Copy::Running) && !self.audit.rejected.contains(&host) {
+        if self[host].domain == Some(Copy::Running) && !self.audit.vm.rejected.contains(&host) {
             self.fail(Rule::NothingStopped, format!("{host:?} stops its guest"));
         }
     }
@@ -274,7 +299,7 @@ impl World {
 
     pub(super) fn check_deletion(&mut self, host: Name, deleted: &Writes) {
         let is_lost = |write: &&u32| !self.names().any(|it| self[it].has_write(write));
-        if let Some(write) = deleted.difference(&self.audit.wiped).find(is_lost) {
+        if let Some(write) = deleted.difference(&self.audit.vm.wiped).find(is_lost) {
             self.fail(Rule::WritesKept, format!("{host:?} deletes write {write}"));
         }
     }
@@ -283,11 +308,12 @@ impl World {
         // The source of a restart stores the definition, and defines it again when it takes the VM back.
         let takes_back = |it: Name| {
             self[it].owners() == [it]
-                && self[it].asks(|node| node.departures().get(VM).is_some_and(|it| it.is_restart()))
+                && self[it]
+                    .asks(|node| node.departures().get(self.vm()).is_some_and(|it| it.is_restart()))
         };
         if self.others(host).all(|it| self[it].domain.is_none() && !takes_back(it))
             && !self.audit.marks.contains(&Mark::Reinstalled)
-            && !self.strict.as_ref().is_some_and(|it| it.is_defined_by_manager)
+            && !self.strict.as_ref().is_some_and(|it| it.vm.is_defined_by_manager)
         {
             self.fail(Rule::WritesKept, format!("{host:?} removes the last definition"));
         }
@@ -310,14 +336,16 @@ impl World {
         let ids = || (1..=self.evacuations).map(EvacuationId);
         // A node has no name for a host that is not in its list.
         let fits = |text: &str, host: Name| self.others(host).all(|it| it.text() != text);
+        let has_happened = |Outcome { vm, from, to, .. }: &Outcome| {
+            let own = self.audit.vm.all().filter(|(it, _)| it == vm);
+            own.flat_map(|(_, it)| &it.arrivals).any(|it| fits(from, it.0) && fits(to, it.1))
+        };
         let invented = nodes
             .flat_map(|node| ids().flat_map(|id| node.outcomes_view(id)))
-            .map(|outcome| (outcome.from, outcome.to))
-            .find(|(from, to)| {
-                !self.audit.arrivals.iter().any(|it| fits(from, it.0) && fits(to, it.1))
-            });
-        if let Some((from, to)) = invented {
-            self.fail(Rule::TruthfulReport, format!("no migration from {from:?} reached {to:?}"));
+            .find(|outcome| !has_happened(outcome));
+        if let Some(Outcome { vm, from, to, .. }) = invented {
+            let what = format!("no migration from {from:?} reached {to:?}");
+            self.with_vm(vm, |world| world.fail(Rule::TruthfulReport, what));
         }
     }
 
@@ -330,10 +358,11 @@ impl World {
     }
 
     fn judge(&mut self, host: Name, is_wrong: bool) {
-        let is_excluded = self.audit.excluded.get(&host).is_some_and(|at| self.epoch(host) <= *at);
+        let is_excluded =
+            self.audit.vm.excluded.get(&host).is_some_and(|at| self.epoch(host) <= *at);
         if is_wrong || is_excluded {
             self.log(|_| "  a confirmation is wrong".into());
-            self.audit.is_misled = true;
+            self.audit.vm.is_misled = true;
         }
     }
 
@@ -346,7 +375,7 @@ impl World {
             || without().any(|it| self.has_or_takes_vm(it));
         self.judge(host, is_wrong);
         let epoch = self.epoch(host);
-        self.audit.excluded.extend(without().map(|it| (it, epoch)));
+        self.audit.vm.excluded.extend(without().map(|it| (it, epoch)));
     }
 
     /// Confirmed: no host with power has or takes the VM.

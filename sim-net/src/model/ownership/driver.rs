@@ -10,7 +10,7 @@ use lifeboat_protocol::{
 
 use super::{
     checks::Mark,
-    host::{Failing, Name, Recovering, VM},
+    host::{Failing, Name, Recovering},
     network::is_ownership,
     planted::Planted,
     world::{Event, World},
@@ -22,11 +22,15 @@ impl World {
         let boot = self.serial();
         (self[host].has_power, self[host].boot) = (true, boot);
         self.boot_guard(host);
+        self.for_each_vm(|world| world.autostart(host));
+    }
+
+    fn autostart(&mut self, host: Name) {
         if self[host].is_shut_off() && self[host].autostarts && !self.start_through_hook(host) {
             let Some(probe) = self[host].gate.probe.clone() else { return };
             self.note_probe(host);
             for awaited in probe.awaited() {
-                self.send(host, Name::parse(awaited), probe.message(VM, boot));
+                self.send(host, Name::parse(awaited), probe.message(self.vm(), self[host].boot));
             }
             self.continue_probe(host, probe);
         }
@@ -74,7 +78,7 @@ impl World {
     pub(super) fn directory(&self, host: Name) -> Directory {
         let listed = match () {
             () if self[host].is_removed => vec![host],
-            () if self.strict.is_some() => self[host].strict.members().collect(),
+            () if self.strict.is_some() => self[host].member.members().collect(),
             () => self.members().collect(),
         };
         let nodes: Vec<_> = listed.iter().map(|it| (it.text().into(), it.site().into())).collect();
@@ -82,7 +86,7 @@ impl World {
     }
 
     pub(super) fn start_daemon(&mut self, host: Name) {
-        self[host].probing = None;
+        self[host].vms.all_mut().for_each(|(_, it)| it.probing = None);
         self.note_daemon_stopped(host);
         let mut journal: Vec<_> = (*self[host].journal).clone().into_iter().collect();
         if self[host].is_damaged {
@@ -111,10 +115,12 @@ impl World {
     pub(super) fn stop_daemon(&mut self, host: Name) {
         self.drop_events(host);
         self.note_daemon_stopped(host);
-        let one = &mut self[host];
-        (one.daemon, one.recovering, one.has_alarmed) = (None, None, false);
-        one.has_delivered = false;
-        self.break_transfer_of(host);
+        self[host].daemon = None;
+        self.for_each_vm(|world| {
+            let one = &mut world[host];
+            (one.recovering, one.has_alarmed, one.has_delivered) = (None, false, false);
+            world.break_transfer_of(host);
+        });
     }
 
     pub(super) fn report_facts(&mut self, host: Name) {
@@ -123,14 +129,17 @@ impl World {
         }
         let (mut facts, now) = (Facts::default(), self.clock(host));
         (facts.boot, facts.is_removed) = (self[host].boot, self[host].is_removed);
-        facts.gated.extend(self[host].gate.is_guarded.then_some(VM));
+        facts.gated.extend(self[host].gate.is_guarded.then_some(self.vm()));
         self.call(host, |node| node.track_owners(now, facts));
     }
 
     /// Does one thing that is due, so that a fault can strike before the next.
     pub(super) fn drive(&mut self, host: Name) {
         let has_acted = match self.strict.is_some() {
-            true => self.drive_recovery(host) || self.continue_recovery(host),
+            true => {
+                self.drive_recovery(host)
+                    || self.any_vm(|it| it.continue_recovery(host) || it.recover_in_turn(host))
+            }
             false => {
                 self.store_gate(host)
                     || self.do_duty(host)
@@ -138,7 +147,7 @@ impl World {
                     || self.replay_start(host)
             }
         };
-        if has_acted || self.clean_up(host) || self.protect(host) {
+        if has_acted || self.any_vm(|it| it.clean_up(host) || it.protect(host)) {
             self.note_change();
             self.post(host, Event::Drive);
         }
@@ -149,7 +158,7 @@ impl World {
             return false;
         };
         let Some(mut fences) = node.fences(self.clock(host)) else { return false };
-        let (is_guarded, probe) = (node.guarded_vms().contains(&VM), node.probe(VM));
+        let (is_guarded, probe) = (node.guarded_vms().contains(&self.vm()), node.probe(self.vm()));
         let fence = fences.pop().map(|(_, fence)| fence);
         if self[host].gate.published.as_ref() != Some(&fence) {
             self.log(|_| format!("  {host:?} publishes the fence {fence:?}"));
@@ -164,6 +173,7 @@ impl World {
     }
 
     fn do_duty(&mut self, host: Name) -> bool {
+        let vm = self.vm();
         let now = self.clock(host);
         match self[host].daemon.as_ref().and_then(|node| node.duties(now).pop()) {
             Some((_, Duty::Stop)) if self[host].is_active() => {
@@ -173,7 +183,7 @@ impl World {
             Some((_, Duty::Retire)) if !self[host].is_active() => {
                 self.retire(host);
                 self[host].gate.is_wanted = false;
-                self.call(host, |node| node.retired(now, VM));
+                self.call(host, |node| node.retired(now, vm));
             }
             _ => return false,
         }
@@ -187,17 +197,18 @@ impl World {
     }
 
     fn continue_recovery(&mut self, host: Name) -> bool {
+        let vm = self.vm();
         let (Some(stage), Some(node)) = (self[host].recovering, &self[host].daemon) else {
             return false;
         };
-        let (now, may_start) = (self.clock(host), node.may_start(self.clock(host), VM));
-        self[host].recovering = match (stage, node.recovery_progress(VM)) {
+        let (now, may_start) = (self.clock(host), node.may_start(self.clock(host), vm));
+        self[host].recovering = match (stage, node.recovery_progress(vm)) {
             (Recovering::Announced, Progress::Define) => {
                 self.define(host);
                 Some(Recovering::Defined)
             }
             (Recovering::Defined, _) => {
-                self.call(host, |node| node.end_recovery(now, VM));
+                self.call(host, |node| node.end_recovery(now, vm));
                 let failure = self[host].failing.take_if(|it| *it != Failing::Boot);
                 failure.is_none().then_some(Recovering::Ended)
             }
@@ -205,6 +216,7 @@ impl World {
                 if self[host].failing.take().is_none() && self[host].is_shut_off() {
                     self.start_through_hook(host);
                     self.audit.mark(Mark::Recovered);
+                    self.note_recovered_boot(host);
                 }
                 None
             }
@@ -235,7 +247,7 @@ impl World {
         let one = &self[host];
         let starts = one.gate.is_wanted
             && one.is_shut_off()
-            && (one.asks(|node| node.may_start(self.clock(host), VM))
+            && (one.asks(|node| node.may_start(self.clock(host), self.vm()))
                 || self.replays_wrongly(host));
         if starts {
             self.audit.mark(Mark::Replayed);
@@ -247,7 +259,7 @@ impl World {
     fn clean_up(&mut self, host: Name) -> bool {
         let is_due = self[host].has_departed
             && !self[host].is_migrating()
-            && self[host].asks(|node| !node.may_have_diverged(VM));
+            && self[host].asks(|node| !node.may_have_diverged(self.vm()));
         if is_due {
             self.delete_disk(host);
         }
@@ -262,34 +274,36 @@ impl World {
 
     /// Sends the rounds that are due. A host that runs the VM is no longer its standby.
     fn protect(&mut self, source: Name) -> bool {
+        let vm = self.vm();
         let (one, now) = (&self[source], self.clock(source));
         let is_current = (one.runs() || one.is_shut_off())
             && !one.is_migrating()
             && !self.is_moved_by_virsh(source)
             && !self.is_list_due(source)
             && one.misreported.is_none()
-            && one.asks(|node| node.has_current_copy(VM));
+            && one.asks(|node| node.has_current_copy(vm));
         if !is_current {
             return false;
         }
-        if one.runs() && one.asks(|node| node.standing_by().contains(&VM)) {
+        if one.runs() && one.asks(|node| node.standing_by().contains(&vm)) {
             let replica = self[source].replica.take();
             replica.inspect(|(_, writes)| self.check_deletion(source, writes));
-            self.call(source, |node| node.stand_by(now, VM, false));
+            self.call(source, |node| node.stand_by(now, vm, false));
         }
         self.standbys_of(source).into_iter().any(|standby| self.send_round(source, standby))
     }
 
     /// Returns whether the standby has had its first round from this source.
     fn send_round(&mut self, source: Name, standby: Name) -> bool {
+        let vm = self.vm();
         let (one, now) = (&self[standby], self.clock(standby));
         let is_first = one.replica.as_ref().is_none_or(|(from, _)| *from != source);
         if !(is_first || one.is_round_due) || !self.reaches(source, standby) {
             return false;
         }
         let is_accepted = self.call(standby, |node| {
-            node.stand_by(now, VM, true);
-            node.stands_by_for(VM, source.id())
+            node.stand_by(now, vm, true);
+            node.stands_by_for(vm, source.id())
         });
         if is_accepted != Some(true) {
             return false;

@@ -1,18 +1,18 @@
-//! One host: the shipped node, and all that it stores about the one VM.
+//! One host: the shipped node, and all that it stores about each VM.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::{Deref, DerefMut},
     sync::Arc,
 };
 
 use lifeboat_protocol::{
-    MoveId, Node, NodeId, VmId,
+    MoveId, Node, NodeId,
     ownership::{Fence, OwnerView, Probe},
     vm::Copy,
 };
 
-pub(super) const VM: VmId = VmId([7; 16]);
-pub(super) const VM_NAME: &str = "vm";
+use super::vms::PerVm;
 
 /// The content of a disk: the numbers of the writes that it has.
 pub(super) type Writes = BTreeSet<u32>;
@@ -83,6 +83,7 @@ pub(super) enum Recovering {
     Ended,
 }
 
+/// It dereferences to what it has of the VM in view.
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Host {
     pub(super) has_power: bool,
@@ -92,6 +93,15 @@ pub(super) struct Host {
     /// Whether the journal's ownership record cannot be read.
     pub(super) is_damaged: bool,
     pub(super) is_removed: bool,
+    /// Whether libvirt refuses the boots of restarted VMs.
+    pub(super) refuses_boots: bool,
+    pub(super) member: super::strict::Member,
+    pub(super) vms: PerVm<HostVm>,
+}
+
+/// What a host has of one VM.
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct HostVm {
     pub(super) gate: Gate,
     /// The hook's question, between the boot and the start of the daemon.
     pub(super) probing: Option<Probe>,
@@ -112,31 +122,34 @@ pub(super) struct Host {
     pub(super) is_round_due: bool,
     pub(super) recovering: Option<Recovering>,
     pub(super) failing: Option<Failing>,
-    /// Whether libvirt refuses the boots of restarted VMs.
-    pub(super) refuses_boots: bool,
     /// Whether this daemon has raised `vm-conflict`.
     pub(super) has_alarmed: bool,
-    pub(super) strict: super::strict::Host,
+    pub(super) strict: super::strict::HostVm,
     /// Set by an injected bug: the node is told this instead of `domain`.
     pub(super) misreported: Option<Option<Copy>>,
 }
 
-impl Host {
+impl Deref for Host {
+    type Target = HostVm;
+
+    fn deref(&self) -> &HostVm {
+        &self.vms
+    }
+}
+
+impl DerefMut for Host {
+    fn deref_mut(&mut self) -> &mut HostVm {
+        &mut self.vms
+    }
+}
+
+impl HostVm {
     pub(super) fn runs(&self) -> bool {
         matches!(self.domain, Some(Copy::Running | Copy::Switching))
     }
 
     pub(super) fn is_active(&self) -> bool {
         self.domain.is_some_and(Copy::is_live)
-    }
-
-    pub(super) fn is_shut_off(&self) -> bool {
-        self.has_power && self.domain == Some(Copy::ShutOff)
-    }
-
-    /// Whether a migration has left its definition here.
-    pub(super) fn has_leftover(&self) -> bool {
-        self.has_power && self.domain == Some(Copy::MovedAway)
     }
 
     pub(super) fn has_write(&self, write: &u32) -> bool {
@@ -149,17 +162,42 @@ impl Host {
         self.kept.append(&mut self.disk);
         self.has_departed = false;
     }
+}
+
+impl Host {
+    /// Loses all its files, and returns what it had.
+    pub(super) fn wipe(&mut self) -> Self {
+        let mut empty = Self::default();
+        self.vms.all().for_each(|(vm, _)| empty.vms.turn_to(vm));
+        empty.vms.turn_to(self.vms.in_view());
+        std::mem::replace(self, empty)
+    }
+
+    pub(super) fn is_shut_off(&self) -> bool {
+        self.has_power && self.domain == Some(Copy::ShutOff)
+    }
+
+    /// Whether a migration has left its definition here.
+    pub(super) fn has_leftover(&self) -> bool {
+        self.has_power && self.domain == Some(Copy::MovedAway)
+    }
+
+    /// Whether the hook waits for answers about some VM.
+    pub(super) fn is_probing(&self) -> bool {
+        self.vms.all().any(|(_, it)| it.probing.is_some())
+    }
 
     pub(super) fn asks(&self, question: impl FnOnce(&Node) -> bool) -> bool {
         self.daemon.as_deref().is_some_and(question)
     }
 
     pub(super) fn is_migrating(&self) -> bool {
-        self.asks(|node| node.departures().get(VM).is_some() || node.arrivals().get(VM).is_some())
+        let vm = self.vms.in_view();
+        self.asks(|node| node.departures().get(vm).is_some() || node.arrivals().get(vm).is_some())
     }
 
     pub(super) fn view(&self) -> Option<OwnerView> {
-        self.daemon.as_ref()?.owner_view(VM)
+        self.daemon.as_ref()?.owner_view(self.vms.in_view())
     }
 
     /// The owners that this host knows.

@@ -1,9 +1,9 @@
-//! libvirt and its driver, reduced to one domain and its migration.
+//! libvirt and its driver, reduced to domains and their migrations.
 
-use std::mem;
+use std::{mem, sync::Arc};
 
 use lifeboat_protocol::{
-    Input, MoveId,
+    Input, MoveId, VmId,
     input::{ArrivalEvent, DepartureEvent, HostSample},
     output::Output,
     restart::PowerOrder,
@@ -12,7 +12,8 @@ use lifeboat_protocol::{
 
 use super::{
     checks::Mark,
-    host::{Name, VM, VM_NAME},
+    host::Name,
+    vms::name_of,
     world::{Event, World},
 };
 
@@ -26,11 +27,28 @@ pub(super) struct Migration {
     is_transfer: bool,
 }
 
-fn describe(state: RunState) -> Vm {
+/// The VM that an order for the hypervisor is about, if this model obeys it.
+pub(super) fn vm_of(output: &Output) -> Option<VmId> {
+    match output {
+        Output::Look { vm } | Output::Restore { vm } => Some(*vm),
+        Output::BeginMove { id, .. }
+        | Output::AbortMove { id }
+        | Output::ReadDefinition { id }
+        | Output::DestroySource { id }
+        | Output::Forget { id }
+        | Output::PrepareArrival { id, .. }
+        | Output::Resume { id }
+        | Output::Discard { id }
+        | Output::CloseMove { id } => Some(id.vm),
+        _ => None,
+    }
+}
+
+fn describe(vm: VmId, state: RunState) -> Vm {
     let obstacle = (state == RunState::ShutOff).then(|| "only running VMs migrate here".into());
     Vm {
-        id: VM,
-        name: VM_NAME.into(),
+        id: vm,
+        name: name_of(vm).into(),
         state,
         memory: 1 << 20,
         processors: 1,
@@ -62,12 +80,16 @@ impl World {
 
     /// Lists neither an incomplete incoming guest nor one that has migrated away.
     pub(super) fn list(&mut self, host: Name) {
-        let state = match self[host].misreported.unwrap_or(self[host].domain) {
-            Some(Copy::Running) => Some(RunState::Running),
-            Some(Copy::Paused | Copy::Switching) => Some(RunState::Paused),
-            Some(Copy::ShutOff) => Some(RunState::ShutOff),
-            _ => None,
-        };
+        let listed = self[host].vms.all().filter_map(|(vm, it)| {
+            let state = match it.misreported.unwrap_or(it.domain)? {
+                Copy::Running => RunState::Running,
+                Copy::Paused | Copy::Switching => RunState::Paused,
+                Copy::ShutOff => RunState::ShutOff,
+                _ => return None,
+            };
+            Some(describe(vm, state))
+        });
+        let (listed, order) = (Vec::from_iter(listed), self.boot_order());
         let sample = HostSample {
             memory_total: 8 << 30,
             memory_free: 6 << 30,
@@ -75,8 +97,12 @@ impl World {
             cpu_free_permille: 900,
             ..HostSample::default()
         };
-        self.note_listed(host);
-        self.input(host, Input::Vms(state.map(describe).into_iter().collect()));
+        self.for_each_vm(|world| world.note_listed(host));
+        if let Some(node) = self[host].daemon.as_mut().filter(|_| order.len() > 1) {
+            let needs = listed.iter().flat_map(|vm| order[&vm.id].iter().map(|it| (vm.id, *it)));
+            Arc::make_mut(node).set_boot_order(needs);
+        }
+        self.input(host, Input::Vms(listed));
         self.input(host, Input::Host(sample));
     }
 
@@ -88,7 +114,7 @@ impl World {
             Copy::ShutOff if self[host].has_delivered => Copy::MovedAway,
             copy => copy,
         };
-        self.input(host, Input::Looked { vm: VM, copy, outgoing });
+        self.input(host, Input::Looked { vm: self.vm(), copy, outgoing });
     }
 
     pub(super) fn obey(&mut self, host: Name, order: PowerOrder) {
@@ -109,11 +135,11 @@ impl World {
 
     pub(super) fn execute(&mut self, host: Name, output: Output) {
         let one = &self[host];
-        let boots = one.asks(|node| node.arrivals().get(VM).is_some_and(|it| it.boots()));
+        let boots = one.asks(|node| node.arrivals().get(self.vm()).is_some_and(|it| it.boots()));
         let sends_files =
-            one.asks(|node| node.departures().get(VM).is_some_and(|it| it.is_restart()));
+            one.asks(|node| node.departures().get(self.vm()).is_some_and(|it| it.is_restart()));
         match (output, self[host].domain) {
-            (Output::Look { .. }, _) => self.post(host, Event::Look),
+            (Output::Look { vm }, _) => self.post(host, Event::Look(vm)),
             (Output::BeginMove { id, to, .. }, _) => {
                 self.begin(id, host, Name::of(to), sends_files)
             }
@@ -215,7 +241,7 @@ impl World {
         if !is_transfer && !self.passes_guard(to) {
             return self.tell_source(id, DepartureEvent::Begun(Err("the hook refuses".into())));
         }
-        self.migration = Some(Migration { id, from, to, is_transfer });
+        *self.migration = Some(Migration { id, from, to, is_transfer });
         for host in [from, to] {
             (self[host].autostarts, self[host].has_autostart_mark) = (false, true);
         }
@@ -229,16 +255,16 @@ impl World {
     }
 
     pub(super) fn advance_migration(&mut self) {
-        let Some(Migration { id, from, to, is_transfer }) = self.migration else { return };
+        let Some(Migration { id, from, to, is_transfer }) = *self.migration else { return };
         match (self[from].domain, self[to].domain) {
             _ if !self.reaches(from, to) => self.break_migration_of(from),
             (Some(Copy::ShutOff), None) if is_transfer && self[to].prepared == Some(id) => {
                 self[to].disk = self[from].disk.clone();
                 self.set_domain(to, Some(Copy::ShutOff));
-                self.post(to, Event::Look);
+                self.post(to, Event::Look(id.vm));
             }
             (Some(Copy::ShutOff), Some(Copy::ShutOff)) if is_transfer => {
-                (self.migration, self[from].has_delivered) = (None, true);
+                (*self.migration, self[from].has_delivered) = (None, true);
                 self.tell_source(id, DepartureEvent::JobEnded(Ok(())));
                 self.note_change();
             }
@@ -252,7 +278,7 @@ impl World {
                 self.set_domain(to, Some(Copy::Paused));
             }
             (Some(Copy::Switching), Some(Copy::Paused)) => {
-                self.migration = None;
+                *self.migration = None;
                 self.tell_source(id, DepartureEvent::SourceGone);
                 self.tell_source(id, DepartureEvent::JobEnded(Ok(())));
                 self.set_domain(from, Some(Copy::MovedAway));

@@ -1,4 +1,4 @@
-//! One VM on three sites: shipped nodes with their journals, gates, replicas and disks, under faults and operators'
+//! Up to three VMs on three sites: shipped nodes with their journals, gates, replicas and disks, under faults and operators'
 //! commands.
 //!
 //! [`run`] searches short sequences exhaustively, with a fault between any two steps. [`walk()`] follows a long random
@@ -16,6 +16,7 @@ mod network;
 mod planted;
 mod scripts;
 mod strict;
+mod vms;
 mod walk;
 mod world;
 

@@ -7,10 +7,7 @@ use lifeboat_protocol::{
     wire,
 };
 
-use super::{
-    host::{Name, VM},
-    world::World,
-};
+use super::{host::Name, world::World};
 
 /// An injected bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -65,11 +62,12 @@ impl World {
 
     /// Runs before the node tracks owners.
     pub(super) fn inject_at_start(&mut self, host: Name) {
+        let vm = self.vm();
         let now = self.now;
         if self.has(Planted::LocalDeviceHeld) && self[host].domain.is_none() {
-            self.call(host, |node| node.stand_by(now, VM, true));
+            self.call(host, |node| node.stand_by(now, vm, true));
         }
-        let departure = self[host].daemon.as_ref().and_then(|node| node.departures().get(VM));
+        let departure = self[host].daemon.as_ref().and_then(|node| node.departures().get(vm));
         let overtaken = departure.filter(|it| self[Name::of(it.to)].runs());
         let Some((id, from)) = overtaken.map(|it| (it.id, it.to)) else { return };
         if self.has(Planted::RecoveryIsArrival) {

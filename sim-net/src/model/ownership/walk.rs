@@ -160,8 +160,6 @@ mod tests {
     fn a_source_is_not_unfenced_just_after_its_destination_has_lost_power() {
         use lifeboat_protocol::ownership::Refusal;
 
-        use crate::model::ownership::host::VM;
-
         let mut world = World::new(Setup { hosts: 3, standbys: 1, shares_disks: true }, None);
         assert!(world.apply(Evacuate(B1)));
         assert!((0..500).any(|_| world.apply(Step) && world[B1].runs()));
@@ -171,8 +169,8 @@ mod tests {
         let mut answer = None;
         for _ in 0..200 {
             world.apply(Step);
-            let now = world.now;
-            answer = world.call(A1, |node| node.unfence(now, VM));
+            let (now, vm) = (world.now, world.vm());
+            answer = world.call(A1, |node| node.unfence(now, vm));
             assert_ne!(answer, Some(Ok(())));
         }
         assert_eq!(answer, Some(Err(Refusal::NotHeld("b1".into()))));

@@ -12,22 +12,22 @@ use std::{
 };
 
 use lifeboat_protocol::{
-    Input, Instant, Node,
+    Input, Instant, Node, VmId,
     codes::Code,
     journal::{self, Change, Key},
     membership::Liveness,
-    output::{NoticeKind, Output},
+    output::{Notice, NoticeKind, Output},
     view::NodeView,
-    vm::Copy,
 };
 
 use super::{
     checks::Audit,
     host::{Host, Name},
-    hypervisor::Migration,
+    hypervisor::{Migration, vm_of},
     network::{Delivery, Network, is_ownership},
     planted::Planted,
     strict::{Driver, Strict},
+    vms::{PerVm, name_of},
 };
 
 pub(super) const TICK: Duration = Duration::from_millis(500);
@@ -52,7 +52,7 @@ pub(super) enum Event {
     Message(Name, Vec<u8>),
     Sync(u64, Vec<Change>),
     Input(Input),
-    Look,
+    Look(VmId),
     List,
     Drive,
 }
@@ -63,7 +63,7 @@ pub(super) struct World {
     pub(super) planted: Option<Planted>,
     pub(super) now: Instant,
     pub(super) network: Network,
-    pub(super) migration: Option<Migration>,
+    pub(super) migration: PerVm<Option<Migration>>,
     pub(super) audit: Audit,
     /// `None` in a world of the released rules.
     pub(super) strict: Option<Box<Strict>>,
@@ -110,7 +110,7 @@ impl World {
             planted,
             now,
             network: Network::default(),
-            migration: None,
+            migration: PerVm::default(),
             audit: Audit::default(),
             strict: None,
             evacuations: 0,
@@ -124,7 +124,7 @@ impl World {
             acted_at: now,
             trace: None,
         };
-        (world[Name::A1].domain, world[Name::A1].autostarts) = (Some(Copy::ShutOff), true);
+        world.define_with_autostart(Name::A1);
         world
     }
 
@@ -142,7 +142,7 @@ impl World {
     }
 
     pub(super) fn members(&self) -> impl Iterator<Item = Name> {
-        self.names().filter(|host| !self[*host].is_removed && !self[*host].strict.is_outside)
+        self.names().filter(|host| !self[*host].is_removed && !self[*host].member.is_outside)
     }
 
     pub(super) fn reaches(&self, one: Name, other: Name) -> bool {
@@ -162,7 +162,8 @@ impl World {
 
     pub(super) fn log(&mut self, line: impl FnOnce(&Self) -> String) {
         if let Some(mut trace) = self.trace.take() {
-            trace.push(format!("{:.1} {}", self.now.0 as f64 / 1e9, line(self)));
+            let vm = if self.vms().len() > 1 { name_of(self.vm()) } else { "" };
+            trace.push(format!("{:.1} {vm:3} {}", self.now.0 as f64 / 1e9, line(self)));
             self.trace = Some(trace);
         }
     }
@@ -185,7 +186,7 @@ impl World {
         let overlooks = |host: Name, peer: &NodeView| {
             let other = Name::parse(&peer.name);
             matches!(peer.liveness, Liveness::Alive | Liveness::Suspected)
-                && (!self.reaches(host, other) || self[other].strict.is_daemon_stopped)
+                && (!self.reaches(host, other) || self[other].member.is_daemon_stopped)
         };
         !self.members().any(|host| {
             self[host]
@@ -199,11 +200,17 @@ impl World {
             match self.queue.pop_front() {
                 Some((host, event)) => self.run(host, event),
                 None if self.is_at_rest() => break,
-                None if self.migration.is_some() => self.advance_migration(),
+                None if let Some(vm) = self.migrating_vm() => {
+                    self.with_vm(vm, Self::advance_migration);
+                }
                 None => self.tick(),
             }
         }
         self.check_reports();
+    }
+
+    fn migrating_vm(&self) -> Option<VmId> {
+        self.migration.those(Option::is_some).next()
     }
 
     pub(super) fn settle(&mut self) {
@@ -222,7 +229,9 @@ impl World {
         while self.audit.broken().is_none() && !is_done(self) {
             match self.queue.pop_front() {
                 Some((host, event)) => self.run(host, event),
-                None if self.migration.is_some() => self.advance_migration(),
+                None if let Some(vm) = self.migrating_vm() => {
+                    self.with_vm(vm, Self::advance_migration);
+                }
                 None if self.now >= end => break,
                 None => self.tick(),
             }
@@ -251,7 +260,7 @@ impl World {
             let now = self.clock(host);
             if self[host].has_power
                 && self[host].daemon.is_none()
-                && !self[host].strict.is_daemon_stopped
+                && !self[host].member.is_daemon_stopped
                 && !self.is_hung(host)
             {
                 self.start_daemon(host);
@@ -293,8 +302,8 @@ impl World {
         match event {
             Event::Message(from, _) if !self.delivers(from, host) => {}
             event if self.is_hung(host) => self.defer(host, event),
-            Event::Message(from, bytes) if self[host].probing.is_some() => {
-                self.answer_probe(host, from, &bytes);
+            Event::Message(from, bytes) if self[host].is_probing() => {
+                self.for_each_vm(|world| world.answer_probe(host, from, &bytes));
             }
             Event::Message(from, bytes) => {
                 self.note_message(host, &bytes);
@@ -302,7 +311,7 @@ impl World {
             }
             Event::Sync(sequence, changes) => self.sync(host, sequence, changes),
             Event::Input(input) => self.input(host, input),
-            Event::Look => self.look(host),
+            Event::Look(vm) => self.with_vm(vm, |world| world.look(host)),
             Event::List => self.list(host),
             Event::Drive => self.drive(host),
         }
@@ -312,9 +321,14 @@ impl World {
         for Change { key, value } in changes {
             let read = value.as_ref().map(|value| journal::read(&key, value));
             if is_ownership(&key) {
-                self.note_record_stored(host);
+                let own = self.vms().iter().find(|vm| key.ends_with(&vm.0));
+                for vm in own.map_or(self.vms(), std::slice::from_ref) {
+                    self.with_vm(*vm, |world| {
+                        world.note_record_stored(host);
+                        world.log(|world| format!("  {host:?} stores {}", world.describe(host)));
+                    });
+                }
                 self.note_change();
-                self.log(|world| format!("  {host:?} stores {}", world.describe(host)));
             } else if matches!(read, Some(Ok((Key::Departure(_) | Key::Arrival(_), _)))) {
                 self.note_change();
             }
@@ -324,8 +338,8 @@ impl World {
                 None => journal.remove(&key),
             };
         }
-        self[host].strict.durable = sequence;
-        self.check_steps(host);
+        self[host].member.durable = sequence;
+        self.for_each_vm(|world| world.check_steps(host));
         self.input(host, Input::Durable(sequence));
     }
 
@@ -360,7 +374,7 @@ impl World {
         }
         let one = &mut self[host];
         let node = Arc::make_mut(one.daemon.as_mut()?);
-        let result = call(node, one.strict.driver.as_mut());
+        let result = call(node, one.member.driver.as_mut());
         let orders = Vec::from_iter(std::iter::from_fn(|| node.poll_power_order()));
         let outputs = Vec::from_iter(std::iter::from_fn(|| node.poll_output()));
         let steps = node.take_ownership_steps();
@@ -374,18 +388,25 @@ impl World {
                 Output::Persist { sequence, changes } => {
                     self.post(host, Event::Sync(sequence, changes));
                 }
-                Output::Notice(notice) if notice.vm.is_some() => {
-                    self[host].has_alarmed |= notice.kind == NoticeKind::Alarm
-                        && Code::of(&notice.text) == Some(Code::VmConflict);
-                    self.log(|_| format!("  {host:?} logs: {}", notice.text));
+                Output::Notice(Notice { vm: Some(vm), kind, text, .. }) => {
+                    self.with_vm(vm, |world| {
+                        world[host].has_alarmed |=
+                            kind == NoticeKind::Alarm && Code::of(&text) == Some(Code::VmConflict);
+                        world.log(|_| format!("  {host:?} logs: {text}"));
+                    });
                 }
                 Output::Notice(notice) if notice.kind == NoticeKind::Rejected => {
                     self.log(|_| format!("  {host:?} logs: {}", notice.text));
                 }
-                other => self.execute(host, other),
+                other if let Some(vm) = vm_of(&other) => {
+                    self.with_vm(vm, |world| world.execute(host, other));
+                }
+                _ => {}
             }
         }
-        orders.into_iter().for_each(|(_, order)| self.obey(host, order));
+        for (vm, order) in orders {
+            self.with_vm(vm, |world| world.obey(host, order));
+        }
         Some(result)
     }
 

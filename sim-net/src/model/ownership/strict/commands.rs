@@ -12,7 +12,8 @@ use lifeboat_recovery::{Outcome, Request, RequestId, unfence};
 use super::super::{
     actions::{Action, require},
     checks::Mark,
-    host::{Name, Recovering, VM, VM_NAME},
+    host::{Name, Recovering},
+    vms::name_of,
     world::{Event, World},
 };
 
@@ -49,6 +50,8 @@ pub(super) enum Command {
     Undefine(Name),
     /// `lifeboat recover`. The operator confirms all that it asks for.
     Recover(Name),
+    /// The same for all VMs of a lost host, in their boot order.
+    RecoverAll(Name),
     /// `lifeboat unfence` likewise, and a start.
     Unfence(Name),
     /// `lifeboat cancel --declare-dead` for the other end of this host's migration.
@@ -61,7 +64,7 @@ impl World {
     /// Returns false if the command is impossible or refused.
     pub(super) fn run_command(&mut self, command: Command) -> bool {
         if let Command::Shared(action) = command {
-            let is_outside = matches!(action, Action::Boot(host) if self[host].strict.is_outside);
+            let is_outside = matches!(action, Action::Boot(host) if self[host].member.is_outside);
             let stays_off = matches!(action, Action::Boot(host) if self.is_takeover_open() || self.is_kept_off(host));
             return !is_outside && !stays_off && self.apply(action);
         }
@@ -76,14 +79,16 @@ impl World {
     /// Whether the hosts that an honest operator has confirmed to be off must stay so.
     pub(super) fn is_takeover_open(&self) -> bool {
         let is_open = |host: Name| {
-            self[host].strict.is_ordered
-                && (self[host].strict.unfencing.is_some()
-                    || self[host].asks(|node| node.recovery_progress(VM) == Progress::Waiting))
+            self[host].vms.all().filter(|(_, it)| it.strict.is_ordered).any(|(vm, it)| {
+                it.strict.unfencing.is_some()
+                    || self[host].asks(|node| node.recovery_progress(vm) == Progress::Waiting)
+            })
         };
         !self.options().is_careless && self.names().any(is_open)
     }
 
     fn attempt_command(&mut self, command: Command) -> Option<()> {
+        let vm = self.vm();
         let is_idle = |host: Name| {
             let one = &self[host];
             one.has_power
@@ -105,12 +110,12 @@ impl World {
             }
             Command::UpgradeHost(host) => self.upgrade(host)?,
             Command::StopDaemon(host) => {
-                require(self[host].has_power && !self[host].strict.is_daemon_stopped)?;
+                require(self[host].has_power && !self[host].member.is_daemon_stopped)?;
                 self.stop_daemon(host);
-                self[host].strict.is_daemon_stopped = true;
+                self[host].member.is_daemon_stopped = true;
             }
             Command::StartDaemon(host) => {
-                require(std::mem::take(&mut self[host].strict.is_daemon_stopped))?
+                require(std::mem::take(&mut self[host].member.is_daemon_stopped))?
             }
             Command::Join(host) => self.join(host)?,
             Command::Remove(host) => self.expel(host)?,
@@ -170,11 +175,12 @@ impl World {
                 self.set_domain(host, None);
             }
             Command::Recover(host) => self.recover_strictly(host)?,
+            Command::RecoverAll(host) => self.recover_all(host)?,
             Command::Unfence(host) => self.unfence_strictly(host)?,
             Command::DeclareDead(host) => self.declare_dead(host)?,
             Command::Resolve(host) => {
                 let (now, owners) = (self.clock(host), self[host].owners());
-                let result = self.call(host, |node| node.keep_instance(now, VM))?;
+                let result = self.call(host, |node| node.keep_instance(now, vm))?;
                 self.accepted(host, result)?;
                 self[host].strict.is_ordered = true;
                 self.audit.note_choice(host, owners);
@@ -192,7 +198,7 @@ impl World {
     }
 
     pub(super) fn redefine(&mut self, host: Name) {
-        let one = &mut self[host];
+        let one = &mut *self[host];
         if one.disk.is_empty() {
             one.disk.clone_from(&one.kept);
             one.disk.pop_last();
@@ -204,11 +210,13 @@ impl World {
 
     fn note_start_of_arrival(&mut self, host: Name) {
         let stored = |(key, value): (&Vec<u8>, &Vec<u8>)| match journal::read(key, value) {
-            Ok((Key::Arrival(id), Value::Arrival(it))) if it.settled.is_none() => Some(id),
+            Ok((Key::Arrival(id), Value::Arrival(it))) if it.settled.is_none() => {
+                Some(id).filter(|it| it.vm == self.vm())
+            }
             _ => None,
         };
         let arrival = match &self[host].daemon {
-            Some(node) => node.arrivals().get(VM).map(|it| it.id),
+            Some(node) => node.arrivals().get(self.vm()).map(|it| it.id),
             None => self[host].journal.iter().find_map(stored),
         };
         if let Some(id) = arrival {
@@ -218,12 +226,12 @@ impl World {
 
     fn silent_for(&self, host: Name) -> impl Iterator<Item = Name> {
         self.others(host).filter(move |it| {
-            !self[*it].strict.is_outside && (!self.reaches(host, *it) || self[*it].daemon.is_none())
+            !self[*it].member.is_outside && (!self.reaches(host, *it) || self[*it].daemon.is_none())
         })
     }
 
     /// Whether the operator confirms that the unreachable hosts neither run nor take the VM.
-    fn confirms_silence(&self, host: Name) -> bool {
+    pub(super) fn confirms_silence(&self, host: Name) -> bool {
         let is_true = self.silent_for(host).all(|it| {
             !self.is_in_use(it) && (!self[it].has_power || self[it].recovering.is_none())
         });
@@ -241,7 +249,7 @@ impl World {
         command: impl Fn(&mut Self, bool) -> Option<Result<(), Refusal>>,
     ) -> Option<()> {
         let was_refused = self[host].asks(|node| {
-            matches!(node.recovery_progress(VM), Progress::Refused(Refusal::NotHeld(_)))
+            matches!(node.recovery_progress(self.vm()), Progress::Refused(Refusal::NotHeld(_)))
         });
         let mut result = if was_refused { None } else { Some(command(self, false)?) };
         if matches!(result, None | Some(Err(Refusal::NotHeld(_)))) {
@@ -253,8 +261,8 @@ impl World {
                     silent.iter().all(|it| self[*it].is_removed || !self.could_start_unasked(*it)),
                 )?;
                 for other in silent {
-                    let one = &mut self[other];
-                    one.domain.take_if(|_| one.is_removed);
+                    let is_removed = self[other].is_removed;
+                    self[other].domain.take_if(|_| is_removed);
                 }
             }
             result = command(self, true);
@@ -264,7 +272,7 @@ impl World {
         Some(())
     }
 
-    fn recover_strictly(&mut self, host: Name) -> Option<()> {
+    pub(super) fn recover_strictly(&mut self, host: Name) -> Option<()> {
         let one = &self[host];
         require(one.recovering.is_none() && !one.is_removed && !self.is_virsh_at(host))?;
         if one.view()?.awaits_boot_from.is_some() && one.owners() == [host] {
@@ -272,7 +280,8 @@ impl World {
             self.post(host, Event::Drive);
             return Some(());
         }
-        let arrival = one.daemon.as_ref()?.arrivals().get(VM).map(|it| Name::of(it.id.source));
+        let arrival =
+            one.daemon.as_ref()?.arrivals().get(self.vm()).map(|it| Name::of(it.id.source));
         require(
             one.replica.is_some()
                 || arrival.is_some() && one.domain.is_some_and(|it| it != Copy::Incoming),
@@ -280,10 +289,10 @@ impl World {
         require(self.confirms_silence(host) && !one.has_leftover())?;
         let source = arrival.or(one.replica.as_ref().map(|(source, _)| *source));
         let from = one.owners().into_iter().find(|it| *it != host).or(source)?;
-        let mut order = RecoveryOrder::new(VM, VM_NAME, from.text());
+        let mut order = RecoveryOrder::new(self.vm(), name_of(self.vm()), from.text());
         order.shares_disks = self.setup.shares_disks;
         // It can name only the hosts that it knows.
-        for other in self.silent_for(host).filter(|it| one.strict.joined.contains(it)) {
+        for other in self.silent_for(host).filter(|it| one.member.joined.contains(it)) {
             if self[other].has_power && !self[other].is_removed {
                 &mut order.without
             } else {
@@ -303,8 +312,9 @@ impl World {
     }
 
     fn unfence_strictly(&mut self, host: Name) -> Option<()> {
+        let vm = self.vm();
         let has_sent =
-            self[host].asks(|node| node.departures().get(VM).is_some()) && !self[host].is_active();
+            self[host].asks(|node| node.departures().get(vm).is_some()) && !self[host].is_active();
         require(
             (self[host].is_shut_off() || self[host].has_leftover() || has_sent)
                 && !self[host].is_removed
@@ -315,9 +325,9 @@ impl World {
         self.insist(host, |world, is_not_held| {
             // The command first tries it on a copy of the node.
             let mut node = Node::clone(world[host].daemon.as_ref()?);
-            let tried = unfence::begin(&mut node, now, VM, is_not_held);
+            let tried = unfence::begin(&mut node, now, vm, is_not_held);
             if tried.is_ok() {
-                let request = Request::Unfence { name: VM_NAME.into(), is_not_held };
+                let request = Request::Unfence { name: name_of(vm).into(), is_not_held };
                 world[host].strict.unfencing = Some(world.request(host, request)?);
             }
             Some(tried)
@@ -336,23 +346,25 @@ impl World {
 
     fn declare_dead(&mut self, host: Name) -> Option<()> {
         let (node, now) = (self[host].daemon.as_ref()?, self.clock(host));
-        let source = node.arrivals().get(VM).map(|it| it.id.source);
-        let dead = source.or(node.departures().get(VM).map(|it| it.to))?;
+        let source = node.arrivals().get(self.vm()).map(|it| it.id.source);
+        let dead = source.or(node.departures().get(self.vm()).map(|it| it.to))?;
         require(!self[Name::of(dead)].is_removed)?;
         let site = Name::of(dead).site();
         let whole_site =
             self.names().filter(|it| it.site() == site).all(|it| !self.reaches(host, it));
         require(node.declaration_refused(now, dead, whole_site).is_none())?;
         require(node.resume_refused(dead, |_| self.setup.shares_disks).is_none())?;
-        require(
-            self.confirms_silence(host)
-                && (!self[Name::of(dead)].has_power || self.options().is_careless),
-        )?;
-        if let Some(source) = source {
-            self.note_resume(Name::of(source), host);
+        require(!self[Name::of(dead)].has_power || self.options().is_careless)?;
+        // The declaration ends all migrations to and from that host.
+        let vms = self.vms_where(|it| it.migration_peer(host) == Some(Name::of(dead)));
+        require(vms.iter().all(|vm| self.with_vm(*vm, |it| it.confirms_silence(host))))?;
+        for vm in &vms {
+            if self[host].asks(|node| node.arrivals().get(*vm).is_some()) {
+                self.with_vm(*vm, |it| it.note_resume(Name::of(dead), host));
+            }
         }
         self.input(host, Input::Command(NodeCommand::DeclareDead { node: dead, whole_site }));
-        self[host].strict.is_ordered = true;
+        vms.into_iter().for_each(|vm| self.with_vm(vm, |it| it[host].strict.is_ordered = true));
         self.audit.mark(Mark::DeclaredDead);
         Some(())
     }

@@ -12,7 +12,7 @@ use lifeboat_recovery::{Job, Outcome, Request, RequestId, Value};
 use super::super::{
     actions::Action,
     checks::Mark,
-    host::{Name, VM},
+    host::Name,
     world::{TICK, World},
 };
 
@@ -35,7 +35,7 @@ impl World {
 
     /// `None` without a daemon.
     pub(super) fn ask_for_permit(&mut self, host: Name, kind: StartKind) -> Option<()> {
-        let id = self.request(host, Request::Permit { vm: VM, kind })?;
+        let id = self.request(host, Request::Permit { vm: self.vm(), kind })?;
         self[host].strict.asking = Some(Asking { id, kind, is_granted: false });
         Some(())
     }
@@ -145,7 +145,7 @@ impl World {
         if self[host].domain == Some(Copy::Running) {
             self.write(host);
         }
-        self.rules().is_defined_by_manager |= is_transient;
+        self.rules().vm.is_defined_by_manager |= is_transient;
         self.set_domain(host, (!is_transient).then_some(Copy::ShutOff));
         self.break_migration_of(host);
         self.break_virsh_of(host);

@@ -1,11 +1,9 @@
 //! Hosts join and are removed, and each learns of that only from a host that it reaches.
 
-use std::mem;
-
 use super::super::{
     actions::require,
     checks::Mark,
-    host::{Host, Name},
+    host::{HostVm, Name},
     world::World,
 };
 
@@ -13,13 +11,13 @@ impl World {
     pub(super) fn spread_members(&mut self) {
         for host in self.names() {
             for other in self.others(host) {
-                let (own, theirs) = (&self[host].strict, &self[other].strict);
+                let (own, theirs) = (&self[host].member, &self[other].member);
                 let has_news = !theirs.joined.is_subset(&own.joined)
                     || !theirs.removed.is_subset(&own.removed);
                 if has_news && self.talks_to(host, other) {
                     let (joined, removed) = (theirs.joined.clone(), theirs.removed.clone());
-                    self[host].strict.joined.extend(joined);
-                    self[host].strict.removed.extend(removed);
+                    self[host].member.joined.extend(joined);
+                    self[host].member.removed.extend(removed);
                     self.reconfigure(host);
                 }
             }
@@ -46,9 +44,9 @@ impl World {
 
     /// Joining needs a member that answers.
     pub(super) fn join(&mut self, host: Name) -> Option<()> {
-        require(self[host].strict.is_outside && self.strict.as_ref()?.converts)?;
+        require(self[host].member.is_outside && self.strict.as_ref()?.converts)?;
         let inviter = self.inviter(host)?;
-        self[inviter].strict.joined.insert(host);
+        self[inviter].member.joined.insert(host);
         self.reconfigure(inviter);
         self.install(host, inviter);
         self.audit.mark(Mark::Joined);
@@ -57,8 +55,8 @@ impl World {
 
     fn install(&mut self, host: Name, inviter: Name) {
         let (joined, removed) =
-            (self[inviter].strict.joined.clone(), self[inviter].strict.removed.clone());
-        let one = &mut self[host].strict;
+            (self[inviter].member.joined.clone(), self[inviter].member.removed.clone());
+        let one = &mut self[host].member;
         one.is_outside = false;
         one.joined.extend(joined);
         one.removed.extend(removed);
@@ -69,12 +67,19 @@ impl World {
     pub(super) fn wipe(&mut self, host: Name) -> Option<()> {
         require(!self[host].has_power && self.members().any(|it| it == host))?;
         let inviter = self.inviter(host).filter(|it| self[*it].asks(|node| node.has_permits()))?;
-        require(self[inviter].strict.joined.contains(&host))?;
-        let wiped: Host = mem::take(&mut self[host]);
+        require(self[inviter].member.joined.contains(&host))?;
+        let wiped = self[host].wipe();
         // What the host had acknowledged no longer matters, and its successor is asked anew.
-        self[host].strict.joined.clone_from(&wiped.strict.joined);
-        if self.rules().newest.is_subset(&wiped.disk) {
-            self.rules().newest.clear();
+        self[host].member.joined.clone_from(&wiped.member.joined);
+        wiped.vms.all().for_each(|(vm, it)| self.with_vm(vm, |world| world.note_wiped(host, it)));
+        self.wipe_leases(host);
+        self.install(host, inviter);
+        Some(())
+    }
+
+    fn note_wiped(&mut self, host: Name, wiped: &HostVm) {
+        if self.rules().vm.newest.is_subset(&wiped.disk) {
+            self.rules().vm.newest.clear();
         }
         // A source has given its disk up before the destination was wiped, and may still be deleting it.
         let is_given_up = |write: &u32| {
@@ -88,9 +93,6 @@ impl World {
         let writes = (&wiped.disk | &wiped.kept).into_iter().filter(is_given_up).collect();
         self.audit.note_wipe(writes);
         self.rules().spec.destroy(host);
-        self.wipe_leases(host);
-        self.install(host, inviter);
-        Some(())
     }
 
     /// `lifeboat remove` of a host that is off.
@@ -103,7 +105,7 @@ impl World {
     /// A removal is lost with the only host that knew of it. `status` then lists the host again.
     pub(super) fn repeat_lost_removal(&mut self) {
         let is_listed =
-            |host: &Name| self.members().all(|it| !self[it].strict.removed.contains(host));
+            |host: &Name| self.members().all(|it| !self[it].member.removed.contains(host));
         if let Some(host) = self.names().filter(is_listed).find(|it| self[*it].is_removed) {
             self.remove_member(host);
         }
@@ -112,9 +114,9 @@ impl World {
     fn remove_member(&mut self, host: Name) -> Option<()> {
         let at = self
             .members()
-            .find(|it| self[*it].daemon.is_some() && self[*it].strict.joined.contains(&host))?;
+            .find(|it| self[*it].daemon.is_some() && self[*it].member.joined.contains(&host))?;
         self[host].is_removed = true;
-        self[at].strict.removed.insert(host);
+        self[at].member.removed.insert(host);
         self.reconfigure(at);
         self.audit.mark(Mark::Removed);
         Some(())

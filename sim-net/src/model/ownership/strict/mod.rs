@@ -5,9 +5,11 @@
 //! - Hosts join, and learn of joins and removals only from hosts that they reach.
 //! - Daemons stay stopped, managers define the VM again, and `virsh migrate` has several steps and keeps autostart.
 //! - In most walks every confirmation is true. A false one suspends the guarantees only until the next healing.
+//! - Some worlds have several VMs, which are recovered in their [boot order](boot_order).
 //! - Some worlds have [unattended failover](leases).
 //! - To heal the world, the operator gives only the commands that a fence, a refusal or the runbook names.
 
+mod boot_order;
 mod commands;
 mod hook;
 mod leases;
@@ -25,7 +27,10 @@ mod walk;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use lifeboat_protocol::{MoveId, VmId, ownership::trace::Step};
+use lifeboat_protocol::{
+    Instant, MoveId, VmId,
+    ownership::trace::{Action, Step},
+};
 use lifeboat_recovery::RequestId;
 
 pub(super) use self::recovery::Driver;
@@ -33,7 +38,8 @@ use self::{hook::Asking, leases::Leases, spec::Spec, virsh::Virsh};
 pub use self::{leases::walk as lease_walk, walk::walk};
 use super::{
     checks::{Mark, Rule},
-    host::{Name, VM, Writes},
+    host::{Name, Writes},
+    vms::PerVm,
     world::{Setup, World},
 };
 
@@ -49,6 +55,8 @@ struct Options {
     has_manager: bool,
     /// Whether the operator confirms what is not true.
     is_careless: bool,
+    /// The hosts on which further VMs begin.
+    more_vms: &'static [Name],
     /// A bug that the checks must find: the gate's marks are listed before its fences are published.
     lists_marks_first: bool,
 }
@@ -59,10 +67,23 @@ pub(super) struct Strict {
     converts: bool,
     /// The hosts that convert before all do.
     upgraded: BTreeSet<Name>,
-    spec: Spec,
-    virsh: Option<Virsh>,
+    spec: PerVm<Spec>,
+    pub(super) vm: PerVm<StrictVm>,
     /// `None` in a world without unattended failover.
     leases: Option<Box<Leases>>,
+}
+
+impl Strict {
+    pub(super) fn turn_to(&mut self, vm: VmId) {
+        self.spec.turn_to(vm);
+        self.vm.turn_to(vm);
+        self.leases.iter_mut().for_each(|it| it.turn_to(vm));
+    }
+}
+
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct StrictVm {
+    virsh: Option<Virsh>,
     /// Whether the VM has stopped as a transient domain, so that only its manager has its definition.
     pub(super) is_defined_by_manager: bool,
     /// The disk of the guest that ran last, unless an operator has taken the VM over since.
@@ -71,17 +92,26 @@ pub(super) struct Strict {
 
 /// What each host has in addition.
 #[derive(Debug, Clone, Default, Hash)]
-pub(super) struct Host {
+pub(super) struct Member {
     /// It has yet to join.
     pub(super) is_outside: bool,
     pub(super) is_daemon_stopped: bool,
     /// The last write of this daemon that is durable.
     pub(super) durable: u64,
-    /// The steps that are not durable yet.
-    steps: VecDeque<(u64, Step)>,
     joined: BTreeSet<Name>,
     removed: BTreeSet<Name>,
     pub(super) driver: Option<Driver>,
+}
+
+/// What each host has in addition for one VM.
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct HostVm {
+    /// The steps that are not durable yet.
+    steps: VecDeque<(u64, Step)>,
+    /// Whether an operator's recovery waits for the VMs that it boots after.
+    awaits_turn: bool,
+    /// When the service of a guest that a recovery has booted will answer.
+    ready_at: Option<Instant>,
     /// The `unfence` that has yet to end.
     unfencing: Option<RequestId>,
     /// Whether the gate was written from the VM's record, under the rules with permits.
@@ -102,7 +132,7 @@ pub(super) struct Host {
     is_confirmed: bool,
 }
 
-impl Host {
+impl Member {
     pub(super) fn members(&self) -> impl Iterator<Item = Name> {
         self.joined.difference(&self.removed).copied()
     }
@@ -121,9 +151,10 @@ impl World {
         world.strict =
             Some(Box::new(Strict { options, converts: !options.is_upgraded, ..Strict::default() }));
         let last = Name::ALL[setup.hosts - 1];
-        world[last].strict.is_outside = options.has_newcomer;
+        world[last].member.is_outside = options.has_newcomer;
         let members = BTreeSet::from_iter(world.members());
-        members.iter().for_each(|host| world[*host].strict.joined.clone_from(&members));
+        members.iter().for_each(|host| world[*host].member.joined.clone_from(&members));
+        options.more_vms.iter().for_each(|host| world.add_vm(*host));
         world
     }
 
@@ -139,39 +170,39 @@ impl World {
         if self.strict.is_some() {
             self.tick_leases();
             self.spread_members();
-            self.names().for_each(|host| self.launch(host));
-            self.advance_virsh();
+            self.for_each_vm(|world| {
+                world.names().for_each(|host| world.launch(host));
+                world.advance_virsh();
+            });
             self.names().for_each(|host| self.watch_marks(host));
         }
     }
 
     pub(super) fn take_steps(&mut self, host: Name, steps: Vec<(u64, VmId, Step)>) {
-        for (write, _, step) in steps {
-            self.check_opt_in(host, &step);
-            match write {
-                // The commit of a live migration overtakes the journal.
-                0 if matches!(
-                    step.action,
-                    lifeboat_protocol::ownership::trace::Action::Commit(..)
-                ) =>
-                {
-                    self.check_step(host, &step)
-                }
-                _ => self[host].strict.steps.push_back((write, step)),
-            }
+        for (write, vm, step) in steps {
+            self.with_vm(vm, |world| world.take_step(host, write, step));
         }
-        self.check_steps(host);
+        self.for_each_vm(|world| world.check_steps(host));
+    }
+
+    fn take_step(&mut self, host: Name, write: u64, step: Step) {
+        self.check_opt_in(host, &step);
+        match (write, &step.action) {
+            // The commit of a live migration overtakes the journal.
+            (0, Action::Commit(..)) => self.check_step(host, &step),
+            _ => self[host].strict.steps.push_back((write, step)),
+        }
     }
 
     /// A step happens when it is durable, since nobody can see it earlier.
     pub(super) fn check_steps(&mut self, host: Name) {
-        let arrival = self[host].daemon.as_ref().and_then(|node| node.arrivals().get(VM));
+        let arrival = self[host].daemon.as_ref().and_then(|node| node.arrivals().get(self.vm()));
         if let Some(from) = arrival.filter(|it| it.committed).map(|it| Name::of(it.id.source))
             && self[host].strict.committed_copy.is_none()
         {
             self[host].strict.committed_copy = Some((from, self[from].disk.clone()));
         }
-        let durable = self[host].strict.durable;
+        let durable = self[host].member.durable;
         while let Some((_, step)) =
             self[host].strict.steps.pop_front_if(|(write, _)| *write <= durable)
         {
@@ -184,35 +215,40 @@ impl World {
         self.note_released_arrival(host);
         let one = &self[host];
         self[host].strict.is_confirmed = self.strict.is_some()
-            && one.asks(|node| !node.has_permits() && node.has_current_copy(VM))
+            && one.asks(|node| !node.has_permits() && node.has_current_copy(self.vm()))
             && one.owners() == [host];
     }
 
     pub(super) fn note_daemon_stopped(&mut self, host: Name) {
-        let one = &mut self[host].strict;
-        one.steps.clear();
-        (one.durable, one.driver, one.unfencing, one.asking) = Default::default();
-        let is_probing = self[host].probing.is_some();
-        if let Some(strict) = self.strict.as_mut().filter(|_| !is_probing) {
-            strict.spec.end_poll(host);
-        }
+        let one = &mut self[host].member;
+        (one.durable, one.driver) = Default::default();
+        self.for_each_vm(|world| {
+            let one = &mut world[host].strict;
+            (one.steps, one.unfencing, one.asking, one.awaits_turn) = Default::default();
+            let is_probing = world[host].probing.is_some();
+            if let Some(strict) = world.strict.as_mut().filter(|_| !is_probing) {
+                strict.spec.end_poll(host);
+            }
+        });
         self.end_lease_calls(host);
     }
 
     pub(super) fn note_power_cut(&mut self, host: Name) {
-        let one = &mut self[host].strict;
-        (one.is_daemon_stopped, one.is_starting, one.has_start_mark) = Default::default();
-        one.is_confirmed = false;
-        if let Some(strict) = &mut self.strict {
-            strict.spec.power_cut(host);
-            self.break_virsh_of(host);
-            self.end_guard(host);
-        }
+        self[host].member.is_daemon_stopped = false;
+        self.for_each_vm(|world| {
+            let one = &mut world[host].strict;
+            (one.is_starting, one.has_start_mark, one.is_confirmed) = Default::default();
+            if let Some(strict) = &mut world.strict {
+                strict.spec.power_cut(host);
+                world.break_virsh_of(host);
+            }
+        });
+        self.end_guard(host);
     }
 
     pub(super) fn note_write(&mut self, host: Name) {
         let disk = self.strict.is_some().then(|| self[host].disk.clone());
-        self.strict.iter_mut().zip(disk).for_each(|(strict, disk)| strict.newest = disk);
+        self.strict.iter_mut().zip(disk).for_each(|(strict, disk)| strict.vm.newest = disk);
     }
 
     fn is_misled(&self) -> bool {
@@ -228,7 +264,7 @@ impl World {
     pub(super) fn check_strict_start(&mut self, host: Name) {
         let other = self.others(host).find(|other| self[*other].runs());
         let is_outdated =
-            self.strict.as_ref().is_some_and(|it| !it.newest.is_subset(&self[host].disk));
+            self.strict.as_ref().is_some_and(|it| !it.vm.newest.is_subset(&self[host].disk));
         match other {
             Some(_) if self.is_misled() => self.audit.mark(Mark::RanTwice),
             Some(other) => self.fail(Rule::OneInstance, format!("{host:?} beside {other:?}")),

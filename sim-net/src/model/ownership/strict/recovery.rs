@@ -1,15 +1,16 @@
 //! Runs the shipped [`Recovery`] beside each node, and executes its jobs one at a time, so that a fault can strike after
 //! any of them.
 
-use lifeboat_protocol::{Instant, ownership::Facts, vm::Copy};
+use lifeboat_protocol::{Instant, VmId, ownership::Facts, vm::Copy};
 use lifeboat_recovery::{
-    Event as Input, Failure, Job, JobId, ListedVm, Marks, Outcome, Output, Recovery, Request,
-    RequestId, Value,
+    Event as Input, Failure, Guarded, Job, JobId, ListedVm, Marks, Outcome, Output, Recovery,
+    Request, RequestId, Value,
 };
 
 use super::super::{
     checks::Mark,
-    host::{Name, VM, VM_NAME},
+    host::{HostVm, Name},
+    vms::name_of,
     world::{Event, World},
 };
 
@@ -30,7 +31,7 @@ impl World {
     pub(in super::super) fn start_recovery(&mut self, host: Name) {
         let core = Recovery::new(self.clock(host), Facts::default());
         let (jobs, marks) = Default::default();
-        self[host].strict.driver = self.strict.is_some().then_some(Driver {
+        self[host].member.driver = self.strict.is_some().then_some(Driver {
             core,
             jobs,
             requests: 0,
@@ -54,7 +55,7 @@ impl World {
     }
 
     pub(super) fn request(&mut self, host: Name, request: Request) -> Option<RequestId> {
-        let driver = self[host].strict.driver.as_mut()?;
+        let driver = self[host].member.driver.as_mut()?;
         driver.requests += 1;
         let id = RequestId(driver.requests);
         self.post(host, Event::Drive);
@@ -75,7 +76,7 @@ impl World {
     /// The kernel reports a change only with the next tick, so that hosts can exchange messages before it.
     pub(super) fn watch_marks(&mut self, host: Name) {
         let (marks, is_hung) = (self.marks(host), self.is_hung(host));
-        let Some(driver) = self[host].strict.driver.as_mut().filter(|_| !is_hung) else { return };
+        let Some(driver) = self[host].member.driver.as_mut().filter(|_| !is_hung) else { return };
         if std::mem::replace(&mut driver.marks, marks.clone()) != marks {
             self.call_core(host, Input::MarksChanged);
         }
@@ -84,21 +85,21 @@ impl World {
     fn take_outputs(&mut self, host: Name) -> bool {
         let mut has_acted = false;
         while let Some(output) =
-            self[host].strict.driver.as_mut().and_then(|it| it.core.poll_output())
+            self[host].member.driver.as_mut().and_then(|it| it.core.poll_output())
         {
             match output {
                 Output::Job(id, job) => {
                     has_acted |= !only_reads(&job);
                     let ends_at = self.now + self.duration_of(host, &job);
                     let marks = matches!(job, Job::PublishFences(_)).then(|| self.marks(host));
-                    let driver = self[host].strict.driver.as_mut().expect("it runs");
+                    let driver = self[host].member.driver.as_mut().expect("it runs");
                     driver.earlier_marks = marks.or(driver.earlier_marks.take());
                     driver.jobs.push((id, job, ends_at));
                     self.post(host, Event::Drive);
                 }
                 Output::Cancel(id) => {
                     self[host]
-                        .strict
+                        .member
                         .driver
                         .as_mut()
                         .expect("it runs")
@@ -111,7 +112,7 @@ impl World {
                 }
                 Output::Answer(id, outcome) => {
                     has_acted = true;
-                    self.take_answer(host, id, outcome);
+                    self.for_each_vm(|world| world.take_answer(host, id, outcome.clone()));
                 }
                 Output::Notice(notice) => self.log(|_| format!("  {host:?} logs: {}", notice.text)),
                 Output::FactsChanged => self.post(host, Event::Drive),
@@ -123,7 +124,7 @@ impl World {
     /// A job that only reads is no step.
     fn run_job(&mut self, host: Name) -> bool {
         let now = self.now;
-        let Some(Driver { jobs, .. }) = &mut self[host].strict.driver else { return false };
+        let Some(Driver { jobs, .. }) = &mut self[host].member.driver else { return false };
         let Some(next) = jobs.iter().position(|(.., ends_at)| *ends_at <= now) else {
             if !jobs.is_empty() {
                 self.note_change();
@@ -132,47 +133,54 @@ impl World {
         };
         let (id, job, _) = jobs.remove(next);
         let is_step = !only_reads(&job);
-        let outcome = self.execute_job(host, job);
+        let outcome =
+            self.with_vm(vm_of(&job).unwrap_or(self.vm()), |it| it.execute_job(host, job));
         self.call_core(host, Input::Done(id, outcome));
         self.post(host, Event::Drive);
         is_step
     }
 
     pub(super) fn has_job(&self, host: Name) -> bool {
-        self[host].strict.driver.iter().flat_map(|it| &it.jobs).any(|(_, job, _)| !only_reads(job))
+        self[host].member.driver.iter().flat_map(|it| &it.jobs).any(|(_, job, _)| !only_reads(job))
     }
 
     fn marks(&self, host: Name) -> Marks {
         let (one, mut marks) = (&self[host], Marks::default());
-        marks.starting.extend(one.strict.has_start_mark.then_some(VM));
-        marks.wanted.extend(one.gate.is_wanted.then_some(VM));
+        marks.starting.extend(one.vms.those(|it| it.strict.has_start_mark));
+        marks.wanted.extend(one.vms.those(|it| it.gate.is_wanted));
         marks
     }
 
     fn execute_job(&mut self, host: Name, job: Job) -> Outcome {
         match job {
-            Job::PublishFences(mut fences) => {
-                let fence = fences.remove(&VM).map(|(_, it)| it);
-                self.log(|_| format!("  {host:?} publishes the fence {fence:?}"));
-                self[host].gate.published = Some(fence);
-            }
+            Job::PublishFences(mut fences) => self.for_each_vm(|world| {
+                let fence = fences.remove(&world.vm()).map(|(_, it)| it);
+                if world[host].gate.published.as_ref() != Some(&fence) {
+                    world.log(|_| format!("  {host:?} publishes the fence {fence:?}"));
+                }
+                world[host].gate.published = Some(fence);
+            }),
             Job::ListMarks => {
                 let earlier =
-                    self[host].strict.driver.as_mut().and_then(|it| it.earlier_marks.take());
+                    self[host].member.driver.as_mut().and_then(|it| it.earlier_marks.take());
                 let earlier = earlier.filter(|_| self.options().lists_marks_first);
                 return Ok(earlier.unwrap_or_else(|| self.marks(host)).into());
             }
             Job::StoreGuarded(mut guarded) => {
-                let (own, one) = (guarded.remove(&VM), &mut self[host]);
-                // The name comes from the record.
-                one.strict.gate_has_record =
-                    own.as_ref().is_some_and(|it| it.needs_permit && it.name == VM_NAME);
-                (one.gate.is_guarded, one.gate.probe) =
-                    (own.is_some(), own.and_then(|it| it.probe));
+                for (vm, one) in self[host].vms.all_mut() {
+                    let own = guarded.remove(&vm);
+                    // The name comes from the record.
+                    let has_record = |it: &Guarded| it.needs_permit && it.name == name_of(vm);
+                    one.strict.gate_has_record = own.as_ref().is_some_and(has_record);
+                    (one.gate.is_guarded, one.gate.probe) =
+                        (own.is_some(), own.and_then(|it| it.probe));
+                }
             }
             Job::ForgetWanted(_) => self[host].gate.is_wanted = false,
             Job::ForgetReleased(_) | Job::PrepareRollback(_) => {}
-            Job::ListVms => return Ok(Vec::from_iter(self.listed_vm(host)).into()),
+            Job::ListVms => {
+                return Ok(Vec::from_iter(self[host].vms.all().filter_map(listed)).into());
+            }
             Job::Start(_) => {
                 self.audit.mark(Mark::Replayed);
                 if !self[host].is_shut_off() || !self.start_through_hook(host) {
@@ -196,18 +204,22 @@ impl World {
         }
         Ok(Value::None)
     }
+}
 
-    fn listed_vm(&self, host: Name) -> Option<ListedVm> {
-        let domain =
-            self[host].domain.filter(|it| !matches!(it, Copy::Incoming | Copy::MovedAway))?;
-        let is_shut_off = domain == Copy::ShutOff;
-        Some(ListedVm {
-            id: VM,
-            name: VM_NAME.into(),
-            priority: 0,
-            is_shut_off,
-            is_migrating: false,
-        })
+fn listed((id, one): (VmId, &HostVm)) -> Option<ListedVm> {
+    let domain = one.domain.filter(|it| !matches!(it, Copy::Incoming | Copy::MovedAway))?;
+    let is_shut_off = domain == Copy::ShutOff;
+    Some(ListedVm { id, name: name_of(id).into(), priority: 0, is_shut_off, is_migrating: false })
+}
+
+fn vm_of(job: &Job) -> Option<VmId> {
+    match job {
+        Job::ForgetWanted(vm)
+        | Job::Start(vm)
+        | Job::Stop(vm)
+        | Job::Retire(vm)
+        | Job::CompareDisks { vm, .. } => Some(*vm),
+        _ => None,
     }
 }
 

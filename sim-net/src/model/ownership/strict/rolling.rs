@@ -105,7 +105,7 @@ impl World {
             && self[host].view().is_some_and(|it| it.owners.iter().any(is_taken))
             && std::mem::take(&mut self[host].strict.is_ordered)
         {
-            self.rules().newest.clear();
+            self.rules().vm.newest.clear();
             self.rules().spec.last = Some(host);
             self.audit.mark(Mark::TakenUnconverted);
         }
@@ -118,7 +118,7 @@ impl World {
                 .view()
                 .is_some_and(|it| it.owners == [(host.text().into(), Cause::Migrated)])
             && self[host].runs()
-            && self.strict.as_ref().is_some_and(|it| it.newest.is_subset(&self[host].disk))
+            && self.strict.as_ref().is_some_and(|it| it.vm.newest.is_subset(&self[host].disk))
         {
             self.rules().spec.last = Some(host);
         }

@@ -6,7 +6,7 @@ use super::{
     super::{
         actions::Action,
         checks::{Mark, Rule},
-        host::{Name, VM},
+        host::Name,
         world::World,
     },
     commands::Command,
@@ -20,9 +20,11 @@ impl World {
     pub(super) fn follow_runbook(&mut self) {
         self.run_command(Command::Upgrade);
         self.apply(Action::Reconnect);
+        let mut open = Vec::new();
         for round in 0..PATIENCE {
             for host in self.names() {
-                (self[host].failing, self[host].refuses_boots) = (None, false);
+                self[host].refuses_boots = false;
+                self[host].vms.all_mut().for_each(|(_, it)| it.failing = None);
                 self.run_command(Command::StartDaemon(host));
                 // A removed host may be booted by mistake, and is then powered off for good.
                 match self[host].is_removed && round > 0 {
@@ -32,44 +34,59 @@ impl World {
             }
             self.apply(Action::Round);
             self.apply(Action::Settle);
-            if let [owner] = self.running()[..]
-                && self.is_whole(owner)
-            {
-                self.note_write(owner);
-                self.rules().spec.trust_again(owner);
-                return self.audit.note_healing();
-            }
+            open = self.vms_where(|it| it.healed_on().is_none() && it.has_copy());
             if self.audit.broken().is_some() {
                 return;
-            }
-            // Lifeboat knows nothing of the disk that `virsh migrate` has left of a VM without a record.
-            let has_disk = |host: Name| !self[host].disk.is_empty() && self[host].view().is_some();
-            if self
-                .members()
-                .all(|it| self[it].replica.is_none() && self[it].domain.is_none() && !has_disk(it))
-                && !self.has_idle_owner()
-            {
-                return self.audit.mark(Mark::Unrecoverable);
+            } else if open.is_empty() {
+                return self.for_each_vm(Self::note_healing);
             }
             self.cancel_evacuations();
             self.repeat_lost_removal();
-            // A migration's complete copy is the newest, so its host comes first.
-            let mut hosts = Vec::from_iter(self.members());
-            hosts.sort_by_key(|it| !self[*it].asks(|node| node.arrivals().get(VM).is_some()));
-            let advice = Vec::from_iter(hosts.into_iter().flat_map(|host| self.advice(host)));
-            _ = advice.into_iter().any(|command| self.run_command(command));
+            open.iter().for_each(|vm| self.with_vm(*vm, Self::follow_advice));
         }
-        let states = Vec::from_iter(
-            self.members()
-                .map(|it| (it, self[it].domain, self[it].gate.published.clone().flatten())),
-        );
-        self.fail(Rule::RunsAgain, format!("{states:?}"));
+        self.with_vm(open[0], |world| {
+            let state =
+                |it: Name| (it, world[it].domain, world[it].gate.published.clone().flatten());
+            let states = Vec::from_iter(world.members().map(state));
+            world.fail(Rule::RunsAgain, format!("{states:?}"));
+        });
+    }
+
+    fn healed_on(&self) -> Option<Name> {
+        let [owner] = self.running()[..] else { return None };
+        self.is_whole(owner).then_some(owner)
+    }
+
+    fn note_healing(&mut self) {
+        let Some(owner) = self.healed_on() else { return self.audit.mark(Mark::Unrecoverable) };
+        self.note_write(owner);
+        self.rules().spec.trust_again(owner);
+        self.audit.note_healing();
+    }
+
+    /// Whether anything is left from which the VM could run.
+    fn has_copy(&self) -> bool {
+        // Lifeboat knows nothing of the disk that `virsh migrate` has left of a VM without a record.
+        let has_disk = |host: Name| !self[host].disk.is_empty() && self[host].view().is_some();
+        self.members()
+            .any(|it| self[it].replica.is_some() || self[it].domain.is_some() || has_disk(it))
+            || self.has_idle_owner()
+    }
+
+    /// Gives the first command that is advised and accepted.
+    fn follow_advice(&mut self) {
+        // A migration's complete copy is the newest, so its host comes first.
+        let mut hosts = Vec::from_iter(self.members());
+        hosts.sort_by_key(|it| !self[*it].asks(|node| node.arrivals().get(self.vm()).is_some()));
+        let advice = Vec::from_iter(hosts.into_iter().flat_map(|host| self.advice(host)));
+        _ = advice.into_iter().any(|command| self.run_command(command));
     }
 
     pub(in super::super) fn describe_end(&self, host: Name) -> String {
         let node = self[host].daemon.as_deref();
-        let departure = node.and_then(|it| it.departures().get(VM)).map(|it| &it.phase);
-        let arrival = node.and_then(|it| it.arrivals().get(VM)).map(|it| (&it.phase, it.committed));
+        let departure = node.and_then(|it| it.departures().get(self.vm())).map(|it| &it.phase);
+        let arrival =
+            node.and_then(|it| it.arrivals().get(self.vm())).map(|it| (&it.phase, it.committed));
         let (codes, disk, record) = (self.codes(host), &self[host].disk, self.describe(host));
         format!("{codes:?}, departure {departure:?}, arrival {arrival:?}, disk {disk:?}, {record}")
     }
@@ -83,7 +100,7 @@ impl World {
         let is_quiet = |host: Name| match self[host].is_removed {
             true => !self[host].has_power,
             false => {
-                !self[host].is_migrating() && self[host].has_power != self[host].strict.is_outside
+                !self[host].is_migrating() && self[host].has_power != self[host].member.is_outside
             }
         };
         let is_unrecorded =
@@ -95,21 +112,21 @@ impl World {
     /// The codes that `lifeboat status` shows for the VM on a host.
     fn codes(&self, host: Name) -> Vec<Code> {
         let views = self[host].daemon.iter().flat_map(|node| node.vms_view(self.clock(host)));
-        let own = views.filter(|it| it.host == host.text() && it.vm.vm.id == VM);
+        let own = views.filter(|it| it.host == host.text() && it.vm.vm.id == self.vm());
         own.flat_map(|it| it.vm.reasons).filter_map(|reason| Code::of(&reason)).collect()
     }
 
     /// Whether the VM can start at neither end of a migration that leaves `source`.
     fn is_refused_at_both(&self, source: Name, destination: Option<Name>) -> bool {
-        self[source].asks(|node| node.departures().get(VM).is_some())
+        self[source].asks(|node| node.departures().get(self.vm()).is_some())
             && destination.into_iter().chain([source]).all(|it| !self[it].gate.allows_start())
     }
 
     /// The other end of a host's open migration.
     pub(super) fn migration_peer(&self, host: Name) -> Option<Name> {
         let node = self[host].daemon.as_ref()?;
-        let source = node.arrivals().get(VM).map(|it| it.id.source);
-        source.or(node.departures().get(VM).map(|it| it.to)).map(Name::of)
+        let source = node.arrivals().get(self.vm()).map(|it| it.id.source);
+        source.or(node.departures().get(self.vm()).map(|it| it.to)).map(Name::of)
     }
 
     /// The commands that the runbook, or a message of this host, names.
@@ -126,7 +143,9 @@ impl World {
                 Code::CommitWithheld if one.domain == Some(Copy::Paused) => {
                     Some(Command::Stop { host, is_transient: false })
                 }
-                Code::CommitWithheld if one.asks(|node| node.arrivals().get(VM).is_some()) => {
+                Code::CommitWithheld
+                    if one.asks(|node| node.arrivals().get(self.vm()).is_some()) =>
+                {
                     Some(Command::Undefine(host))
                 }
                 Code::CopyLost if is_down && self.is_refused_at_both(host, peer) => {

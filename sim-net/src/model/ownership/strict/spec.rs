@@ -395,7 +395,7 @@ impl World {
                 need(is_answered(false), "not all have agreed")?;
                 self.gain(host, one, step);
                 if std::mem::take(&mut self[host].strict.is_ordered) {
-                    self.rules().newest.clear();
+                    self.rules().vm.newest.clear();
                 }
             }
             Action::Reserve(number) => {
@@ -508,9 +508,9 @@ impl World {
     ) -> Result<(), &'static str> {
         let seated =
             Vec::from_iter(one.view.open().into_iter().filter(|(it, _)| !self.is_gone(*it)));
-        let known = self[granter].strict.members().filter(|_| by_all);
+        let known = self[granter].member.members().filter(|_| by_all);
         let mut hosts = seated.iter().map(|(it, _)| Name::of(it.host)).chain(known);
-        let knows = |host: Name| self[host].strict.joined.contains(&Name::of(member.host));
+        let knows = |host: Name| self[host].member.joined.contains(&Name::of(member.host));
         need(hosts.all(|it| knows(it) || self[it].is_removed), "a host does not know the member")
     }
 

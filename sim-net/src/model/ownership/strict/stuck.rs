@@ -6,7 +6,7 @@ use lifeboat_protocol::vm::Copy;
 
 use super::super::{
     checks::{Mark, Rule},
-    host::{Name, VM},
+    host::Name,
     world::World,
 };
 use crate::advice::{self, Advice, NAMED_WITHIN};
@@ -18,7 +18,7 @@ impl World {
             Some(advice::named(
                 self[it].daemon.as_ref()?,
                 self.clock(it),
-                VM,
+                self.vm(),
                 self[it].domain.is_some(),
             ))
         };
@@ -35,7 +35,7 @@ impl World {
             Some(Copy::Paused) => Some("is paused"),
             // The VM is still at its source.
             None | Some(Copy::Incoming)
-                if one.asks(|it| it.arrivals().get(VM).is_some_and(|it| !it.committed)) =>
+                if one.asks(|it| it.arrivals().get(self.vm()).is_some_and(|it| !it.committed)) =>
             {
                 None
             }
@@ -60,8 +60,10 @@ impl World {
             return;
         };
         if self.named().is_empty() {
-            let shown =
-                self[host].daemon.as_ref().map(|it| advice::shown(it, self.clock(host), VM, true));
+            let shown = self[host]
+                .daemon
+                .as_ref()
+                .map(|it| advice::shown(it, self.clock(host), self.vm(), true));
             self.fail(Rule::NotStuckSilently, format!("it {how} on {host:?}: {shown:?}"));
         } else {
             self.audit.mark(Mark::Advised);

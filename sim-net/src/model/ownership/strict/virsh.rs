@@ -28,7 +28,7 @@ enum Stage {
 
 impl World {
     fn virsh(&self) -> Option<Virsh> {
-        self.strict.as_ref()?.virsh
+        self.strict.as_ref()?.vm.virsh
     }
 
     pub(in super::super) fn is_moved_by_virsh(&self, from: Name) -> bool {
@@ -62,7 +62,7 @@ impl World {
         // Without its daemon, the hook refuses a VM that has a record.
         self.ask_for_permit(to, StartKind::Incoming)?;
         let before = self[to].domain;
-        self.rules().virsh =
+        self.rules().vm.virsh =
             Some(Virsh { from, to, undefines, is_recorded, before, stage: Stage::Asking(ticks) });
         Some(())
     }
@@ -100,19 +100,19 @@ impl World {
             }
             Stage::Complete | Stage::Resuming => return self.complete_virsh(job),
         };
-        self.rules().virsh = Some(Virsh { stage, ..job });
+        self.rules().vm.virsh = Some(Virsh { stage, ..job });
     }
 
     fn complete_virsh(&mut self, job @ Virsh { from, to, undefines, is_recorded, .. }: Virsh) {
         if self[to].domain != Some(Copy::Paused) {
             return self.break_virsh_of(from);
         }
-        self.rules().virsh = Some(Virsh { stage: Stage::Resuming, ..job });
+        self.rules().vm.virsh = Some(Virsh { stage: Stage::Resuming, ..job });
         self.check_libvirt_move(from, to, is_recorded);
         self.set_domain(from, (!undefines).then_some(Copy::MovedAway));
         self.note_resume(from, to);
         self.run_guest(to);
-        self.rules().virsh = None;
+        self.rules().vm.virsh = None;
         self.audit.mark(Mark::MovedByVirsh);
     }
 
@@ -124,7 +124,7 @@ impl World {
             return;
         };
         self.log(|_| "  virsh migrate fails".into());
-        self.rules().virsh = None;
+        self.rules().vm.virsh = None;
         self[to].strict.asking = None;
         if !matches!(stage, Stage::Asking(_)) {
             let has_definition =

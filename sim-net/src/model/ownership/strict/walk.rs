@@ -34,9 +34,17 @@ pub(super) fn walk_with(seed: u64, is_traced: bool, lists_marks_first: bool) -> 
         has_newcomer: setup.hosts == 4 && random.permille(400),
         has_manager: setup.hosts == 4 && setup.shares_disks && random.permille(600),
         is_careless: random.permille(150),
+        more_vms: draw_more_vms(seed),
         lists_marks_first,
     };
     Walk::of(World::strict_world(setup, options, is_traced), |world| wander(world, &mut random))
+}
+
+/// A quarter of the walks have several VMs. They share their host, or one begins on the others' standby.
+pub(super) fn draw_more_vms(seed: u64) -> &'static [Name] {
+    let mut random = SplitMix::named(seed, "vms");
+    let several: [&[Name]; 3] = [&[Name::A1], &[Name::A1, Name::A1], &[Name::A1, Name::B1]];
+    if random.permille(250) { random.pick::<&[Name]>(&several) } else { &[] }
 }
 
 pub(super) fn wander(world: &mut World, random: &mut SplitMix) {
@@ -58,6 +66,7 @@ pub(super) fn wander(world: &mut World, random: &mut SplitMix) {
     let examined = random.clone().below(COMMANDS as u64);
     for index in 0..COMMANDS as u64 {
         let command = loop {
+            world.turn_at_random(random);
             let (command, traced) =
                 (draw(world, random, omitted), world.trace.as_ref().map(Vec::len));
             if world.run_command(command) {
@@ -89,6 +98,12 @@ pub(super) fn wander(world: &mut World, random: &mut SplitMix) {
 }
 
 impl World {
+    pub(super) fn turn_at_random(&mut self, random: &mut SplitMix) {
+        if self.vms().len() > 1 {
+            self.turn_to(*random.pick(self.vms()));
+        }
+    }
+
     /// Sometimes a daemon crashes, or an administrator starts the VM, while a job of that host is due.
     pub(super) fn strike_between_jobs(&mut self, random: &mut SplitMix) {
         let Some(host) = self.names().find(|it| self.has_job(*it) && !self.is_hung(*it)) else {
@@ -143,6 +158,7 @@ fn draw(world: &World, random: &mut SplitMix, omitted: u64) -> Command {
     let chosen = optional.into_iter().enumerate().filter(|(kind, _)| omitted >> kind & 1 == 0);
     let mut all = Vec::from_iter(essential.into_iter().chain(chosen.map(|(_, it)| it)));
     all.extend(world.options().is_rolling.then_some((4, Command::UpgradeHost(host))));
+    all.extend((world.vms().len() > 1).then_some((40, Command::RecoverAll(host))));
     pick_weighted(random, &all)
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use lifeboat_protocol::{
     Instant,
     failover::{Obstacle, Stage},
+    leases::{Holder, Promise},
     ownership::trace::{Action, Member, Number, Step},
     vm::Copy,
 };
@@ -12,7 +13,7 @@ use lifeboat_protocol::{
 use super::{
     super::super::{
         checks::{Mark, Rule},
-        host::{Name, Recovering, VM},
+        host::{Name, Recovering},
         world::World,
     },
     Fault,
@@ -45,7 +46,6 @@ pub(super) struct Watch {
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct History {
     ran_at: Instant,
-    pub(super) longest_lease: Duration,
     /// The last takeover that the arbiter has vouched for, while the arbiter has its state.
     pub(super) takeover: Option<(Member, Number)>,
 }
@@ -58,14 +58,23 @@ impl History {
 
 impl World {
     /// Whether the settings that have reached a host let failover act.
-    pub(super) fn is_opted_in(&self, host: Name) -> bool {
+    pub(in super::super) fn is_opted_in(&self, host: Name) -> bool {
         self.at(host).settings.as_ref().is_some_and(|(_, it)| {
-            !it.is_paused && it.vms.get(&VM).is_some_and(|it| !it.reports_only)
+            !it.is_paused && it.vms.get(&self.vm()).is_some_and(|it| !it.reports_only)
         })
     }
 
     pub(super) fn longest_lease(&self) -> Duration {
-        self.leases().history.longest_lease.max(self.leases().terms.lease)
+        self.leases().longest_lease
+    }
+
+    /// Those about the VM in view.
+    pub(super) fn promises<'a>(
+        &self,
+        holder: &'a Holder,
+    ) -> impl Iterator<Item = &'a Promise> + use<'a> {
+        let vm = self.vm();
+        holder.standing().filter(move |it| it.vm == vm)
     }
 
     fn is_long_ago(&self, at: Instant) -> bool {
@@ -80,14 +89,15 @@ impl World {
         let has_failed =
             one.daemon.is_none() || self.is_hung(host) || self.has_fault(Fault::Unplugged(host));
         let holder = self.at(host).guard.holder.as_ref().filter(|_| self.guard_answers(host));
+        let promises = || holder.into_iter().flat_map(|it| self.promises(it));
         let is_served = !self.has_fault(Fault::LateMail)
-            && holder
-                .is_some_and(|it| it.standing().all(|it| self.reaches_arbiter(host, it.arbiter)));
-        let is_bound = holder.is_some_and(|it| it.standing().next().is_some());
+            && holder.is_some()
+            && promises().all(|it| self.reaches_arbiter(host, it.arbiter));
+        let is_bound = promises().next().is_some();
         let awaits_copy = matches!(one.domain, None | Some(Copy::Incoming)) || one.runs();
         let (runs, is_active) = (one.runs(), self.is_opted_in(host));
         let leases = self.leases_mut();
-        let watch = &mut leases.hosts[host as usize].watch;
+        let watch = &mut *leases.hosts[host as usize].watch;
         let times = [
             (has_failed, &mut watch.failed_at),
             (!is_served, &mut watch.unserved_at),
@@ -104,7 +114,7 @@ impl World {
 
     pub(super) fn note_arbiter_restart(&mut self) {
         let now = self.now;
-        self.names().for_each(|host| self.at_mut(host).watch.unserved_at = now);
+        self.for_each_vm(|it| it.names().for_each(|host| it.at_mut(host).watch.unserved_at = now));
     }
 
     pub(in super::super::super) fn note_round(&mut self, standby: Name) {
@@ -122,7 +132,7 @@ impl World {
 
     pub(super) fn note_promises(&mut self, host: Name) {
         let holder = self.at(host).guard.read_files();
-        let takers = Vec::from_iter(holder.standing().map(|it| Name::of(it.taker)));
+        let takers = Vec::from_iter(self.promises(&holder).map(|it| Name::of(it.taker)));
         self.log(|_| format!("  {host:?} is bound to {takers:?}"));
         if takers.is_empty() && self.at(host).watch.has_promised && !self.is_opted_in(host) {
             self.audit.mark(Mark::Withdrawn);
@@ -154,10 +164,10 @@ impl World {
         }
         let mut holder = self.at(host).guard.next_holder();
         holder.review(self.clock(host), Some(self.leases().terms.watchdog), &[].into());
-        if !holder.must_stop(VM) {
+        if !holder.must_stop(self.vm()) {
             return false;
         }
-        if holder.report(None).lapsed_at(VM) != self.at(host).lapse {
+        if holder.report(None).lapsed_at(self.vm()) != *self.at(host).lapse {
             self.rules().spec.lapse(host);
         } else if self.rules().spec.is_busy(host) {
             return false;
@@ -205,7 +215,7 @@ impl World {
         if is_vouched {
             self.leases_mut().history.takeover = own.map(|(member, number, _)| (member, number));
         }
-        self.rules().newest.clear();
+        self.rules().vm.newest.clear();
         let (ran_at, watch) = (self.leases().history.ran_at, &mut self.at_mut(host).watch);
         watch.lost_at = Some(ran_at);
         watch.recovery.take().into_iter().for_each(|mark| self.audit.mark(mark));
@@ -226,10 +236,11 @@ impl World {
         self.names().for_each(|it| self.at_mut(it).watch.lost_at = None);
     }
 
-    /// The guard or the watchdog stops whatever runs on a host.
+    /// The guard stops the guest in view, or the watchdog stops all that runs on a host.
     pub(super) fn check_guard_stop(&mut self, host: Name, mark: Mark) {
         self.audit.mark(mark);
-        if self.is_long_ago(self.at(host).watch.unserved_at) {
+        let is_served = |world: &mut Self| world.is_long_ago(world.at(host).watch.unserved_at);
+        if is_served(self) && (mark == Mark::Killed || !self.any_vm(|it| !is_served(it))) {
             self.fail(Rule::NoNeedlessStop, format!("on {host:?}"));
         }
     }
@@ -239,7 +250,7 @@ impl World {
         let is_sound = |it: Name| self.is_long_ago(self.at(it).watch.failed_at);
         if by.site() != victim.site() || is_sound(by) && is_sound(victim) {
             self.fail(Rule::FencesOnlyFailed, format!("{by:?} fences {victim:?}"));
-        } else if !self.is_opted_in(asker) || !self.is_opted_in(by) {
+        } else if !self.any_vm(|it| it.is_opted_in(asker) && it.is_opted_in(by)) {
             self.fail(Rule::OnlyOptedIn, format!("{by:?} fences {victim:?} for {asker:?}"));
         }
     }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use lifeboat_protocol::{
-    NodeId,
+    NodeId, VmId,
     failover::{Evidence, Obstacle, Plan, Stage},
     leases::Report,
     ownership::{RecoveryOrder, trace},
@@ -15,9 +15,10 @@ use lifeboat_protocol::{
 
 use super::{
     super::super::{
-        actions::Action,
+        actions::{Action, require},
         checks::Mark,
-        host::{Name, Recovering, VM, VM_NAME},
+        host::{Name, Recovering},
+        vms::name_of,
         world::{Event, World},
     },
     Fault, Flaw,
@@ -60,26 +61,28 @@ impl World {
     }
 
     fn give_report(&mut self, host: Name, report: Report, answers_wishes: bool) {
-        let (now, lapse) = (self.clock(host), report.lapsed_at(VM));
-        let was_suspended = self[host].asks(|node| node.is_suspended(VM));
+        let now = self.clock(host);
+        let suspended = self.vms().iter().filter(|vm| self[host].asks(|it| it.is_suspended(**vm)));
+        let lapses = BTreeMap::from_iter(suspended.map(|vm| (*vm, report.lapsed_at(*vm))));
         self.call(host, |node| node.set_lease_report(now, report, answers_wishes));
-        self.follow_lapse(host);
-        if was_suspended
-            && lapse == self.at(host).lapse
-            && self[host].asks(|it| it.is_leased(now, VM))
-        {
-            self.audit.mark(Mark::Resumed);
-        }
+        self.for_each_vm(|world| {
+            world.follow_lapse(host);
+            if lapses.get(&world.vm()) == Some(&*world.at(host).lapse)
+                && world[host].asks(|it| it.is_leased(now, world.vm()))
+            {
+                world.audit.mark(Mark::Resumed);
+            }
+        });
     }
 
     /// A lapse is a power cut for the specification, once the daemon has given up its permit for good.
     fn follow_lapse(&mut self, host: Name) {
         let Some(node) = &self[host].daemon else { return };
-        let lapse = node.lease_report().lapsed_at(VM);
-        let is_open = node.is_suspended(VM) || self.is_dropping_permit(host);
-        if lapse != self.at(host).lapse && !is_open {
+        let lapse = node.lease_report().lapsed_at(self.vm());
+        let is_open = node.is_suspended(self.vm()) || self.is_dropping_permit(host);
+        if lapse != *self.at(host).lapse && !is_open {
             self.log(|_| format!("  {host:?} takes its lapse for a power cut"));
-            self.at_mut(host).lapse = lapse;
+            *self.at_mut(host).lapse = lapse;
             if self.has_guest(host) {
                 self.rules().spec.linger(host);
             }
@@ -92,7 +95,7 @@ impl World {
     }
 
     pub(super) fn exchange_wishes(&mut self, host: Name) -> Option<()> {
-        self.follow_lapse(host);
+        self.for_each_vm(|world| world.follow_lapse(host));
         let now = self.is_turn(host, 2).then(|| self.clock(host))?;
         let (wishes, guests) = (self.call(host, |node| node.take_wishes(now))?, self.guests(host));
         self.ask_guard(host, |holder, now| holder.wish(now, wishes, &guests))?;
@@ -102,7 +105,7 @@ impl World {
     }
 
     fn has_migrated_copy(&self, host: Name) -> bool {
-        self[host].asks(|node| node.arrivals().get(VM).is_some())
+        self[host].asks(|node| node.arrivals().get(self.vm()).is_some())
             && self[host].domain.is_some_and(|it| it != Copy::Incoming)
     }
 
@@ -130,18 +133,24 @@ impl World {
         victims.filter(|_| work).map(|it| (it.id(), all())).collect()
     }
 
-    /// Returns whether this host would recover the VM.
-    fn plan_failover(&mut self, host: Name) -> Option<bool> {
+    /// Returns the VMs that this host would recover.
+    fn plan_failover(&mut self, host: Name) -> Vec<VmId> {
         let (now, agents) = (self.clock(host), self.fence_agents(host));
-        let view = self[host].daemon.as_ref()?.failover_views(now).pop()?;
-        let is_watching = matches!(view.stage?, Stage::Watching(_));
-        let plan = self.plan(host, &if is_watching { view.assumed_lost } else { BTreeSet::new() });
-        let is_target = matches!(plan, Plan::Here(_));
-        self.call(host, |node| {
-            node.set_failover_plans(now, [(VM, plan)].into());
-            node.set_fence_agents(agents);
-        });
-        Some(is_target)
+        let views = Vec::from_iter(self[host].daemon.iter().flat_map(|it| it.failover_views(now)));
+        let plans = BTreeMap::from_iter(views.into_iter().filter_map(|view| {
+            let is_watching = matches!(view.stage?, Stage::Watching(_));
+            let lost = if is_watching { view.assumed_lost } else { BTreeSet::new() };
+            Some((view.vm, self.with_vm(view.vm, |world| world.plan(host, &lost))))
+        }));
+        let own = plans.iter().filter(|(_, it)| matches!(it, Plan::Here(_)));
+        let own = own.map(|(vm, _)| *vm).collect();
+        if !plans.is_empty() {
+            self.call(host, |node| {
+                node.set_failover_plans(now, plans);
+                node.set_fence_agents(agents);
+            });
+        }
+        own
     }
 
     fn data_age(&self, host: Name) -> Option<Duration> {
@@ -151,15 +160,28 @@ impl World {
         Some(age).filter(|_| !self.setup.shares_disks && !self.has_flaw(Flaw::HidesDataAge))
     }
 
-    pub(super) fn stage(&self, host: Name) -> Option<Stage> {
-        self[host].daemon.as_ref()?.failover_stage(self.clock(host), VM)
+    pub(in super::super) fn stage(&self, host: Name) -> Option<Stage> {
+        self[host].daemon.as_ref()?.failover_stage(self.clock(host), self.vm())
     }
 
     pub(super) fn pursue_failover(&mut self, host: Name) {
         if !self.is_turn(host, 2) || self.is_hung(host) || self[host].daemon.is_none() {
             return;
         }
-        let is_target = self.plan_failover(host) == Some(true);
+        let (now, own) = (self.clock(host), self.plan_failover(host));
+        let lost = self.vms_where(|world| world.declare_intent(host, own.contains(&world.vm())));
+        for (victim, hosts) in self.call(host, |node| node.hosts_to_fence(now)).unwrap_or_default()
+        {
+            let is_off =
+                hosts.into_iter().any(|by| self.fence(host, Name::of(by), Name::of(victim)));
+            self.call(host, |node| node.fenced(now, victim, is_off.then_some(now)));
+        }
+        lost.into_iter().for_each(|vm| _ = self.with_vm(vm, |it| it.recover_unattended(host)));
+    }
+
+    /// Returns whether the VM is lost, and this host is to recover it.
+    fn declare_intent(&mut self, host: Name, is_target: bool) -> bool {
+        let vm = self.vm();
         let (now, stage) = (self.clock(host), self.stage(host));
         self.note_stage(host, stage.as_ref());
         let is_lost = match &stage {
@@ -169,23 +191,16 @@ impl World {
         let is_target = is_lost && is_target && !self.has_flaw(Flaw::DeclaresNoIntent);
         if is_target {
             let age = self.data_age(host);
-            self.call(host, |node| node.intend_failover(now, VM, age));
+            self.call(host, |node| node.intend_failover(now, vm, age));
         }
-        for (victim, hosts) in self.call(host, |node| node.hosts_to_fence(now)).unwrap_or_default()
-        {
-            let is_off =
-                hosts.into_iter().any(|by| self.fence(host, Name::of(by), Name::of(victim)));
-            self.call(host, |node| node.fenced(now, victim, is_off.then_some(now)));
-        }
-        if is_target && self[host].recovering.is_none() {
-            self.recover_unattended(host);
-        }
+        is_target
     }
 
     fn recover_unattended(&mut self, host: Name) -> Option<()> {
         let Stage::Ready(evidence) = self.stage(host)? else { return None };
+        require(self[host].recovering.is_none() && self.may_boot_next(host))?;
         let (now, from) = (self.clock(host), *self[host].owners().first()?);
-        let mut order = RecoveryOrder::new(VM, VM_NAME, from.text());
+        let mut order = RecoveryOrder::new(self.vm(), name_of(self.vm()), from.text());
         order.shares_disks = self.setup.shares_disks;
         // The call itself takes steps, which must be judged as those of an unattended recovery.
         let is_fenced = evidence.get(&from.id()) == Some(&Evidence::PoweredOff);

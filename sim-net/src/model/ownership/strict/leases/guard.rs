@@ -12,7 +12,7 @@ use super::{
     super::super::{
         actions::Action,
         checks::Mark,
-        host::{Name, VM},
+        host::{HostVm, Name},
         world::World,
     },
     Fault, Flaw,
@@ -44,6 +44,10 @@ impl Guard {
     }
 }
 
+fn is_guest(one: &HostVm) -> bool {
+    one.is_active() || one.domain == Some(Copy::Incoming) || one.strict.is_starting
+}
+
 impl World {
     pub(in super::super::super) fn boot_guard(&mut self, host: Name) {
         if !self.has_leases() {
@@ -63,17 +67,17 @@ impl World {
             self.end_faults_of(host);
             let one = self.at_mut(host);
             one.guard = Guard { promises: one.guard.promises.take(), ..Guard::default() };
-            (one.grants, one.lapse) = Default::default();
+            one.grants = Default::default();
+            one.lapse.all_mut().for_each(|(_, it)| *it = None);
         }
     }
 
     pub(super) fn has_guest(&self, host: Name) -> bool {
-        let one = &self[host];
-        one.is_active() || one.domain == Some(Copy::Incoming) || one.strict.is_starting
+        is_guest(&self[host])
     }
 
     pub(super) fn guests(&self, host: Name) -> BTreeSet<VmId> {
-        self.has_guest(host).then_some(VM).into_iter().collect()
+        self[host].vms.those(is_guest).collect()
     }
 
     fn is_guard_stalled(&self, host: Name) -> bool {
@@ -104,7 +108,7 @@ impl World {
         if let Some(promises) = holder.unstored().cloned() {
             holder.set_stored(promises.clone());
             guard.promises = Some(promises);
-            self.note_promises(host);
+            self.for_each_vm(|world| world.note_promises(host));
         }
         Some(result)
     }
@@ -147,11 +151,15 @@ impl World {
             (guard.holder, guard.process) = (Some(guard.read_files()), process);
         }
         let is_ignored = self.has_flaw(Flaw::IgnoresMustStop);
-        let must_stop = self.review(host).is_some_and(|it| it.must_stop(VM)) && !is_ignored;
-        if must_stop && self.has_guest(host) && !self.has_fault(Fault::Unkillable(host)) {
-            self.kill_guest(host);
-        }
+        let mut doomed = self.guests(host);
+        let holder = self.review(host);
+        doomed.retain(|vm| holder.is_some_and(|it| it.must_stop(*vm)) && !is_ignored);
+        doomed.retain(|_| !self.has_fault(Fault::Unkillable(host)));
+        doomed.iter().for_each(|vm| self.with_vm(*vm, |world| world.kill_guest(host)));
         let guests = self.guests(host);
+        if !doomed.is_empty() && !guests.is_empty() {
+            self.audit.mark(Mark::LeasesDiffer);
+        }
         let order = self.at(host).guard.holder.as_ref().map(|it| it.watchdog(&guests));
         self.follow_watchdog(host, order.filter(|_| !is_ignored).unwrap_or(Watchdog::Off));
         self.request_leases(host);
@@ -186,10 +194,12 @@ impl World {
         if !self.has_leases() {
             return true;
         }
-        let order = self.review(host).map(|it| (it.must_stop(VM), it.watchdog(&[VM].into())));
+        let (vm, mut guests) = (self.vm(), self.guests(host));
+        guests.insert(vm);
+        let order = self.review(host).map(|it| (it.must_stop(vm), it.watchdog(&guests)));
         let passes = match order {
             Some((must_stop, _)) => !must_stop,
-            None => !self.at(host).guard.read_files().is_watched(VM),
+            None => !self.at(host).guard.read_files().is_watched(self.vm()),
         };
         if !passes {
             self[host].gate.is_wanted = true;

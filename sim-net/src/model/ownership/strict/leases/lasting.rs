@@ -12,7 +12,7 @@ use super::{
         super::{
             actions::Action,
             checks::{Mark, Rule},
-            host::{Name, VM},
+            host::Name,
             world::World,
         },
         commands::Command,
@@ -123,7 +123,7 @@ impl World {
                     || matches!(
                         &self[host].gate.published,
                         Some(Some(Fence::Held(_) | Fence::HandedOver(_)))
-                    ) && self[host].asks(|node| !node.is_suspended(VM))
+                    ) && self[host].asks(|node| !node.is_suspended(self.vm()))
             }
             Left::Link(..) | Left::Arbiter => false,
         };
@@ -166,7 +166,7 @@ impl World {
     /// Whether a host reaches a grantor of each of its promises.
     fn can_withdraw(&self, host: Name) -> bool {
         let holder = self.at(host).guard.read_files();
-        holder.standing().all(|it| {
+        self.promises(&holder).all(|it| {
             self.reaches_arbiter(host, it.arbiter) || self.talks_to(host, Name::of(it.taker))
         })
     }
@@ -174,7 +174,7 @@ impl World {
     /// A VM that stays unarmed depends on no lease.
     fn check_lease(&mut self, owner: Name) {
         let is_needless = |world: &Self| {
-            let is_bound = world.at(owner).guard.read_files().standing().next().is_some();
+            let is_bound = world.promises(&world.at(owner).guard.read_files()).next().is_some();
             is_bound
                 && world.can_withdraw(owner)
                 && world.running() == [owner]
@@ -206,7 +206,7 @@ impl World {
         let site = Place::of(owner);
         let is_covered = |host: Name| {
             let settings = self.at(host).settings.as_ref().map(|(_, it)| it);
-            settings.and_then(|it| it.vms.get(&VM)).is_some_and(|it| it.uses_leases)
+            settings.and_then(|it| it.vms.get(&self.vm())).is_some_and(|it| it.uses_leases)
                 && (Place::of(host) != site || self.stage(host) != Some(Stage::Watching(None)))
         };
         self.run_order(match loses_site && self.names().all(is_covered) {

@@ -17,7 +17,7 @@ mod walk;
 use std::time::Duration;
 
 use lifeboat_protocol::{
-    Instant,
+    Instant, VmId,
     leases::{Grantor, OptIn, Settings},
 };
 
@@ -31,7 +31,8 @@ use self::{
 use super::{
     super::{
         actions::Action,
-        host::{Name, VM},
+        host::Name,
+        vms::PerVm,
         world::{Event, Setup, TICK, World},
     },
     commands::Command,
@@ -64,6 +65,7 @@ struct Terms {
     watchdog: Duration,
     choice: OptIn,
     has_fence_agents: bool,
+    more_vms: &'static [Name],
     flaw: Option<Flaw>,
 }
 
@@ -89,7 +91,7 @@ struct Host {
     settings: Option<(u64, Settings)>,
     grants: Grantor,
     /// The last lapse for which a daemon of this boot has given up its permit.
-    lapse: Option<Instant>,
+    lapse: PerVm<Option<Instant>>,
     is_hung: bool,
     /// What its daemon finds when the host continues.
     deferred: Vec<Event>,
@@ -97,7 +99,14 @@ struct Host {
     boots_at: Option<Instant>,
     /// After a fence agent's confirmation.
     stays_off_until: Instant,
-    watch: Watch,
+    watch: PerVm<Watch>,
+}
+
+impl Host {
+    fn turn_to(&mut self, vm: VmId) {
+        self.lapse.turn_to(vm);
+        self.watch.turn_to(vm);
+    }
 }
 
 #[derive(Debug, Clone, Hash)]
@@ -111,11 +120,17 @@ pub(super) struct Leases {
     /// Each with the time at which it ends.
     faults: Vec<(Fault, Instant)>,
     mail: Vec<Letter>,
-    history: checks::History,
+    history: PerVm<checks::History>,
+    longest_lease: Duration,
     random: u64,
 }
 
 impl Leases {
+    pub(super) fn turn_to(&mut self, vm: VmId) {
+        self.history.turn_to(vm);
+        self.hosts.iter_mut().for_each(|it| it.turn_to(vm));
+    }
+
     fn below(&mut self, limit: u64) -> u64 {
         self.random = mix(self.random.wrapping_add(1));
         self.random % limit
@@ -127,11 +142,12 @@ impl Leases {
 }
 
 impl World {
-    /// The VM runs on a1, and is opted in.
+    /// The first VM runs on a1, and all are opted in.
     fn with_leases(setup: Setup, terms: Terms, seed: u64, is_traced: bool) -> Self {
-        let mut world = Self::strict_without_power(setup, super::Options::default(), is_traced);
+        let options = super::Options { more_vms: terms.more_vms, ..Default::default() };
+        let mut world = Self::strict_without_power(setup, options, is_traced);
         world.log(|_| format!("{terms:?}"));
-        let vms = [(VM, terms.choice)].into();
+        let vms = world.vms().iter().map(|vm| (*vm, terms.choice)).collect();
         world.rules().leases = Some(Box::new(Leases {
             terms,
             settings: (0, Settings { lease: terms.lease, arbiter: None, is_paused: false, vms }),
@@ -139,7 +155,8 @@ impl World {
             referees: Vec::new(),
             faults: Vec::new(),
             mail: Vec::new(),
-            history: checks::History::default(),
+            history: PerVm::default(),
+            longest_lease: terms.lease,
             random: seed,
         }));
         world.leases_mut().settings.1.arbiter = Some(world.add_arbiter());
@@ -190,7 +207,7 @@ impl World {
             return;
         }
         self.follow_faults();
-        self.names().for_each(|host| self.watch(host));
+        self.for_each_vm(|world| world.names().for_each(|host| world.watch(host)));
         self.names().for_each(|host| self.run_watchdog(host));
         self.names().for_each(|host| self.run_guard(host));
         self.names().for_each(|host| _ = self.exchange_wishes(host));
@@ -199,7 +216,8 @@ impl World {
         for host in self.names() {
             self.receive_settings(host);
             self.pursue_failover(host);
-            self[host].is_round_due |= self.is_turn(host, 8) && !self.has_fault(Fault::NoRounds);
+            let is_due = self.is_turn(host, 8) && !self.has_fault(Fault::NoRounds);
+            self[host].vms.all_mut().for_each(|(_, it)| it.is_round_due |= is_due);
             if self.at(host).boots_at.is_some_and(|at| at <= self.now) && !self.is_takeover_open() {
                 self.at_mut(host).boots_at = None;
                 self.run_command(Command::Shared(Action::Boot(host)));
@@ -210,9 +228,11 @@ impl World {
     /// The host has lost all its files.
     pub(super) fn wipe_leases(&mut self, host: Name) {
         if self.has_leases() {
-            *self.at_mut(host) = Host::default();
+            let (vm, one) = (self.vm(), self.at_mut(host));
+            *one = Host::default();
+            one.turn_to(vm);
             self.leases_mut().mail.retain(|it| it.host != host);
-            self.leases_mut().history.forget_takeover_by(host);
+            self.leases_mut().history.all_mut().for_each(|(_, it)| it.forget_takeover_by(host));
         }
     }
 }

@@ -12,7 +12,7 @@ use super::{
         super::{
             actions::{Action, require},
             checks::Rule,
-            host::{Name, VM},
+            host::Name,
             world::{TICK, World},
         },
         commands::Command,
@@ -81,13 +81,17 @@ impl World {
             Order::BootSite(place) => self.at_site(place, Action::Boot)?,
             Order::WipeArbiter => {
                 self.restart_arbiters(true);
-                self.leases_mut().history.takeover = None;
+                self.forget_takeovers();
             }
             Order::ShutDown { host, is_reboot } => self.shut_down(host, is_reboot)?,
             Order::Set(host, change) => self.change_settings(host, change)?,
             Order::Heal => self.heal_leases(),
         }
         Some(())
+    }
+
+    fn forget_takeovers(&mut self) {
+        self.leases_mut().history.all_mut().for_each(|(_, it)| it.takeover = None);
     }
 
     /// A host that hangs takes no command.
@@ -100,6 +104,7 @@ impl World {
             | Command::Start(host)
             | Command::Stop { host, .. }
             | Command::Recover(host)
+            | Command::RecoverAll(host)
             | Command::Unfence(host)
             | Command::DeclareDead(host) => !self.is_hung(host),
             _ => !self.names().any(|it| self.is_hung(it) && self[it].runs()),
@@ -110,9 +115,12 @@ impl World {
         require(!self.is_hung(host))?;
         let incarnation = self[host].daemon.as_ref()?.incarnation();
         for other in Vec::from_iter(self.others(host).filter(|it| self.talks_to(host, *it))) {
-            let has_replica = self[other].replica.as_ref().is_some_and(|(from, _)| *from == host);
-            let loss = self.now.since(self.at(other).watch.replica_at);
-            let stopped = Vec::from_iter((has_replica && self[host].runs()).then_some((VM, loss)));
+            let mut stopped = Vec::new();
+            self.for_each_vm(|it| {
+                let has_replica = it[other].replica.as_ref().is_some_and(|(from, _)| *from == host);
+                let loss = it.now.since(it.at(other).watch.replica_at);
+                stopped.extend((has_replica && it[host].runs()).then_some((it.vm(), loss)));
+            });
             let shutdown = Shutdown::new(incarnation, is_reboot, stopped);
             self.call(other, |node| node.note_shutdown(host.id(), shutdown));
         }
@@ -130,19 +138,19 @@ impl World {
         let choice = self.leases().terms.choice;
         match change {
             Change::OptIn { uses_leases, reports_only } => {
-                settings.vms.insert(VM, OptIn { uses_leases, reports_only, ..choice });
+                settings.vms.insert(self.vm(), OptIn { uses_leases, reports_only, ..choice });
             }
-            Change::OptOut => settings.vms.clear(),
+            Change::OptOut => _ = settings.vms.remove(&self.vm()),
             Change::Pause => settings.is_paused = true,
             Change::Resume => settings.is_paused = false,
             Change::Lease(lease) => {
-                let longest = &mut self.leases_mut().history.longest_lease;
+                let longest = &mut self.leases_mut().longest_lease;
                 (settings.lease, *longest) = (lease, lease.max(*longest));
             }
             Change::ReplaceArbiter { keeps_old } => {
                 let referees = self.leases_mut().referees.iter_mut();
                 referees.filter(|_| !keeps_old).for_each(|it| it.arbiter = None);
-                self.leases_mut().history.takeover = None;
+                self.forget_takeovers();
                 settings.arbiter = Some(self.add_arbiter());
             }
         }
@@ -166,6 +174,10 @@ impl World {
         self.start_hosts(|_| true);
         self.pass_until(Duration::from_secs(30), Self::is_healthy);
         self.follow_runbook();
+        self.for_each_vm(Self::check_arming);
+    }
+
+    fn check_arming(&mut self) {
         if self.audit.broken().is_none() && !self.running().is_empty() && !self.await_arming() {
             let stages = Vec::from_iter(self.names().map(|it| self.stage(it)));
             self.fail(Rule::RunsAgain, format!("its failover is not armed: {stages:?}"));
@@ -177,7 +189,7 @@ impl World {
         let hosts = Vec::from_iter(self.names().filter(|it| is_wanted(*it)));
         for _ in 0..30 {
             for &host in &hosts {
-                if self[host].strict.is_daemon_stopped {
+                if self[host].member.is_daemon_stopped {
                     self.run_command(Command::StartDaemon(host));
                 }
                 if !self[host].has_power {
@@ -194,13 +206,13 @@ impl World {
     /// Returns whether the VM is armed, as far as the settings ask for that.
     pub(super) fn await_arming(&mut self) -> bool {
         let (_, settings) = &self.leases().settings;
-        let is_wanted = !settings.is_paused && settings.vms.contains_key(&VM);
+        let is_wanted = !settings.is_paused && settings.vms.contains_key(&self.vm());
         // Only site a has two hosts, so only its hosts can be fenced.
         let can_fence = |world: &Self, owner: Name| {
             world.leases().terms.has_fence_agents
                 && world.others(owner).any(|it| it.site() == owner.site())
         };
-        let uses_leases = settings.vms.get(&VM).is_some_and(|it| it.uses_leases);
+        let uses_leases = settings.vms.get(&self.vm()).is_some_and(|it| it.uses_leases);
         let is_armed = |world: &Self| {
             world.running().into_iter().all(|owner| {
                 let standbys = world.standbys_of(owner);

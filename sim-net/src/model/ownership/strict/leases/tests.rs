@@ -33,6 +33,7 @@ const SHORT: Terms = Terms {
     watchdog: Duration::from_secs(2),
     choice: LEASED,
     has_fence_agents: false,
+    more_vms: &[],
     flaw: None,
 };
 const DEFAULT: Terms =

@@ -13,7 +13,7 @@ use super::{
             world::{Setup, TICK, World},
         },
         commands::Command,
-        walk::pick_weighted,
+        walk::{draw_more_vms, pick_weighted},
     },
     Fault, Terms,
     faults::Place,
@@ -42,6 +42,7 @@ pub fn walk(seed: u64, is_traced: bool) -> Walk {
         watchdog: Duration::from_secs(2),
         choice,
         has_fence_agents: !choice.uses_leases || random.permille(600),
+        more_vms: draw_more_vms(seed),
         flaw: None,
     };
     let world = World::with_leases(setup, terms, random.next(), is_traced);
@@ -52,11 +53,12 @@ fn wander(world: &mut World, random: &mut SplitMix) {
     // Each seed leaves out half of the kinds of order.
     let omitted = random.next();
     if random.permille(900) {
-        world.await_arming();
+        world.for_each_vm(|it| _ = it.await_arming());
     }
     let examined = random.below(2 * ORDERS as u64);
     for order in 0..ORDERS as u64 {
         loop {
+            world.turn_at_random(random);
             let traced = world.trace.as_ref().map(Vec::len);
             if world.run_order(draw(world, random, omitted)) {
                 break;
@@ -157,6 +159,7 @@ fn draw(world: &World, random: &mut SplitMix, omitted: u64) -> Order {
         (2 + 10 * has_vm, Order::ShutDown { host, is_reboot: either }),
     ];
     let chosen = optional.into_iter().enumerate().filter(|(kind, _)| omitted >> kind & 1 == 0);
-    let all = Vec::from_iter(essential.into_iter().chain(chosen.map(|(_, it)| it)));
+    let mut all = Vec::from_iter(essential.into_iter().chain(chosen.map(|(_, it)| it)));
+    all.extend((world.vms().len() > 1).then_some((8, plain(Command::RecoverAll(host)))));
     pick_weighted(random, &all)
 }
