@@ -11,6 +11,7 @@ pub(crate) const NAMED_WITHIN: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Advice {
     Start,
+    Resume,
     Destroy,
     Undefine,
     Unfence,
@@ -22,8 +23,9 @@ pub(crate) enum Advice {
 }
 
 impl Advice {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Start,
+        Self::Resume,
         Self::Destroy,
         Self::Undefine,
         Self::Unfence,
@@ -37,6 +39,7 @@ impl Advice {
     fn command(self) -> &'static str {
         match self {
             Self::Start => "`virsh start",
+            Self::Resume => "`virsh resume",
             Self::Destroy => "`virsh destroy",
             Self::Undefine => "`virsh undefine",
             Self::Unfence => "`lifeboat unfence",

@@ -578,6 +578,11 @@ impl Arrival {
         }
     }
 
+    /// Whether no guest has come. Beside another definition of the VM, such a reservation does not expire.
+    pub(crate) fn is_empty_reservation(&self) -> bool {
+        self.phase == Phase::Expected && !self.committed && self.guest_is_gone
+    }
+
     /// An arrival found in the journal when the daemon starts: the hypervisor decides what it is.
     pub(crate) fn restored(
         now: Instant,

@@ -37,7 +37,8 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
     }
 
     pub(crate) fn shutdowns(&self) -> BTreeMap<NodeId, Shutdown> {
-        let hosts = self.permits.others();
+        let hosts = self.state.shutdowns.keys().copied();
+        let hosts = hosts.filter(|host| self.permits.others().any(|it| it == *host));
         hosts.filter_map(|host| Some((host, self.shutdown(host)?.clone()))).collect()
     }
 

@@ -137,14 +137,17 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         let open = self.state.in_doubt.all.values().filter(|one| !one.found);
         open.map(move |one| {
             let to = self.local.directory.name(one.departure.to);
+            let is_back = self.cluster.observed().is_up(now, one.departure.to);
+            let owner = self.permits.roles(one.departure.vm.id).map(|it| it.owner);
             let reason = match one.gone_there {
                 _ if self.permits.has_permit(one.departure.vm.id) => {
                     Handover::AwaitsStartAtSource { to: &to }.text()
                 }
                 true => Handover::NoCopyThere { to: &to }.text(),
-                false if self.cluster.observed().is_up(now, one.departure.to) => {
-                    Handover::DeclaredDeadAndBack { to: &to }.text()
+                false if is_back && owner == Some(one.departure.to) => {
+                    Handover::OwnedThere { to: &to }.text()
                 }
+                false if is_back => Handover::WithdrawnFromReachable { to: &to }.text(),
                 false => Handover::DestinationDeclaredDead { to: &to }.text(),
             };
             (&one.departure.vm, reason)
@@ -162,8 +165,12 @@ impl Migrations<'_, &mut State> {
             else {
                 continue;
             };
+            let needs_takeover = self.permits.is_enabled() && !arrival.vm.policy.post_copy;
             match claimed {
-                None if self.permits.is_enabled() && !arrival.vm.policy.post_copy => {}
+                _ if needs_takeover && arrival.is_empty_reservation() => {
+                    arrival.source_withholds(fx)
+                }
+                None if needs_takeover => {}
                 None => arrival.source_declared_dead(now, fx),
                 // A living source would revoke this commit.
                 Some(_) if arrival.lost => arrival.source_withholds(fx),

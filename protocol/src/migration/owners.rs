@@ -16,6 +16,7 @@ use crate::{
     output::Output,
     owner_terms::{Fence, Order},
     time::Instant,
+    vm::RunState,
 };
 
 /// Those rules. On a host with permits they have no record, and object to nothing.
@@ -182,8 +183,14 @@ impl Migrations<'_, &mut State> {
                 false
             }
         };
-        if let Some(id) = self.state.arrivals.get(vm).map(|one| one.id).filter(|_| abandons) {
+        if abandons && let Some(one) = self.state.arrivals.get(vm) {
+            let id = one.id;
+            let is_to_run = one.committed && (one.boots || one.vm.state == RunState::Running);
             self.state.arrivals.remove(vm);
+            // Another host has taken it over. That may fail, or an operator may prefer the copy here.
+            if is_to_run && !self.permits.has_permit(vm) {
+                self.boot_when_owned(now, id, fx);
+            }
             fx.drop_preparation(id);
             fx.erase(&Key::Arrival(id));
             fx.out(Output::CloseMove { id });

@@ -99,14 +99,15 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
                 Transfer::PostCopyFailed { to: &to, vm: &self.local.directory.name(self.local.me) }
                     .text()
             ],
-            Phase::Deciding { .. } if departure.orphaned => {
+            Phase::Deciding { .. } if departure.orphaned && !silent => {
                 alloc::vec![Handover::OrphanedCopy { to: &to }.text()]
             }
             Phase::Deciding { reason, .. }
                 if self.outgoing_state(now, departure) == VmState::Unknown =>
             {
+                let me = self.local.directory.name(self.local.me);
                 alloc::vec![match silent {
-                    true => Handover::DecidingUnreachable { to: &to, reason }.text(),
+                    true => Handover::DecidingUnreachable { to: &to, reason, me: &me }.text(),
                     false => Handover::Deciding { to: &to, reason }.text(),
                 }]
             }

@@ -41,6 +41,13 @@ pub(crate) fn not_taken_over(vm: &str, why: &Refusal) -> String {
     Code::VmFenced.tag(format_args!("{vm} is not taken over: {why}"))
 }
 
+pub(crate) fn recovered_unbooted(vm: &str) -> String {
+    Code::ArrivedShutOff.tag(format_args!(
+        "{vm} was recovered on this host, and has not booted; run `virsh start {}`",
+        shell::last_argument(vm)
+    ))
+}
+
 pub(crate) fn not_booted(vm: &str, source: &str) -> String {
     Code::ArrivedShutOff.tag(format_args!(
         "{vm} is taken over and stays shut off, because it had gone back to {source}, whose disks may be newer; \

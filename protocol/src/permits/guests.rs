@@ -25,6 +25,8 @@ use crate::{
 const LEAVES_WITHIN: Duration = Duration::from_secs(5);
 /// How long a migration that the journal has lost may take to complete. It gets no more bandwidth.
 const COMPLETES_WITHIN: Duration = Duration::from_secs(10);
+/// A guest that arrives or leaves by libvirt's own migration has its permit, or is gone, by then.
+const SETTLES_WITHIN: Duration = Duration::from_secs(15);
 /// Lists of the hypervisor after which one is certainly newer than an event. The first may have been under way.
 pub(super) const FRESH_AFTER_LISTS: u64 = 2;
 
@@ -41,11 +43,15 @@ pub(super) struct Listed {
     pub(super) committed_by: Option<NodeId>,
     /// Whether this daemon has seen that no migration is taking the VM away.
     is_resting: bool,
+    /// Whether the hypervisor has said, since it lost its permit, that it is paused and no migration reads from it.
+    pub(super) is_stranded: bool,
 }
 
 impl Listed {
-    pub(super) fn unpermitted_since(&self) -> Option<Instant> {
-        self.unpermitted.map(|(since, _)| since)
+    /// The source of a post-copy migration looks the same, for as long as that takes.
+    pub(super) fn may_be_stranded(&self, now: Instant) -> bool {
+        self.state == RunState::Paused
+            && self.unpermitted.is_some_and(|(since, _)| now.since(since) >= SETTLES_WITHIN)
     }
 }
 
@@ -84,6 +90,7 @@ impl State {
                 old.as_ref().is_none_or(|it| it.state == RunState::ShutOff || it.has_started);
             let committed_by = old.as_ref().and_then(|it| it.committed_by).filter(|_| is_active);
             let is_resting = old.as_ref().is_some_and(|it| it.is_resting);
+            let is_stranded = old.as_ref().is_some_and(|it| it.is_stranded && it.state == vm.state);
             let unpermitted = old.and_then(|it| it.unpermitted).filter(|_| is_active);
             let has_started = lists > 0 && was_inactive && is_active && self.is_enabled();
             (
@@ -95,6 +102,7 @@ impl State {
                     unpermitted,
                     committed_by,
                     is_resting,
+                    is_stranded,
                 },
             )
         });
@@ -225,10 +233,14 @@ impl Permits<'_, &mut State> {
             self.state.guests.all.entry(vm).and_modify(|it| it.is_resting = true);
             self.state.reviewed_at = None;
         }
+        if let Some(listed) = self.state.guests.all.get_mut(&vm) {
+            listed.is_stranded = listed.may_be_stranded(now) && copy == Copy::Paused && !outgoing;
+        }
     }
 
     pub(super) fn follow_guest(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
-        if self.may_be_leaving(vm) {
+        let is_unclear = |it: &Listed| it.may_be_stranded(now) && !it.is_stranded;
+        if self.may_be_leaving(vm) || self.listed(vm).is_some_and(is_unclear) {
             fx.out(Output::Look { vm });
         }
         let (is_permitted, lists) = (self.is(vm, Rules::has_permit), self.state.guests.lists);

@@ -36,6 +36,8 @@ pub(crate) struct Leg {
     pub(crate) is_restored: bool,
     /// Whether it is an arrival that has its commit.
     pub(crate) is_committed: bool,
+    /// Whether the VM is shut off on shared storage, so that only its definition travels.
+    pub(crate) is_only_definition: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -369,7 +371,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             return (!self.is_active(vm)).then_some(order);
         }
         if self.is_never_seated(vm, leg, stored) {
-            return Some(Order::AbandonArrival);
+            // Files could have writes that no other copy has, but a definition is only in the way.
+            let is_useless =
+                leg.is_only_definition && !leg.is_committed && !stored.rules.has_permit();
+            return Some(if is_useless { Order::RollBackArrival } else { Order::AbandonArrival });
         }
         let has_no_source = stored.migration.is_some_and(|(_, source, _)| self.is_gone(vm, source));
         // A migration that began before the conversion has no seat, so its generation cannot be overtaken.

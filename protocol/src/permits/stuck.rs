@@ -1,7 +1,7 @@
 //! Says why a VM stays as it is on this host, where neither its fence nor its migration says so.
 
 use alloc::{string::String, vec::Vec};
-use core::{ops::Deref, time::Duration};
+use core::ops::Deref;
 
 use super::{Permits, State};
 use crate::{
@@ -10,11 +10,7 @@ use crate::{
     output::NoticeKind,
     owner_terms::{Refusal, texts},
     time::Instant,
-    vm::RunState,
 };
-
-/// A guest that arrives or leaves by libvirt's own migration has its permit, or is gone, by then.
-const SETTLES_WITHIN: Duration = Duration::from_secs(15);
 
 impl<S: Deref<Target = State>> Permits<'_, S> {
     pub(crate) fn stuck(&self, now: Instant) -> Vec<(VmId, String)> {
@@ -24,16 +20,22 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             refusals.map(|(vm, (_, why))| (*vm, texts::not_taken_over(&self.name(*vm), why)));
         let paused =
             self.state.guests.vms().filter_map(|vm| Some((vm, self.paused_copy(now, vm)?)));
-        refusals.chain(paused).collect()
+        let unbooted = self.state.unbooted.keys().filter(|vm| self.is_left_unbooted(now, **vm));
+        let unbooted = unbooted.map(|vm| (*vm, texts::recovered_unbooted(&self.name(*vm))));
+        refusals.chain(paused).chain(unbooted).collect()
+    }
+
+    /// Its recovery has failed or was interrupted just before the boot.
+    fn is_left_unbooted(&self, now: Instant, vm: VmId) -> bool {
+        self.listed(vm).is_some() && self.has_permit(vm) && !self.is_about_to_boot(now, vm)
     }
 
     /// A migration that this host has forgotten, or has ended, can leave such a guest.
     fn paused_copy(&self, now: Instant, vm: VmId) -> Option<String> {
-        let since =
-            self.listed(vm).filter(|it| it.state == RunState::Paused)?.unpermitted_since()?;
+        self.listed(vm).filter(|it| it.is_stranded && it.may_be_stranded(now))?;
         let is_open = self.state.legs.contains_key(&vm)
             || self.stored(vm).is_some_and(|it| it.handover.is_some());
-        (now.since(since) >= SETTLES_WITHIN && !is_open).then(|| texts::paused_copy(&self.name(vm)))
+        (!is_open).then(|| texts::paused_copy(&self.name(vm)))
     }
 }
 

@@ -54,10 +54,13 @@ texts! {
         "this daemon restarted and is waiting for {source} to repeat its commit",
     NoCopyThere { to: &'a str } [CopyLost] =>
         "handed over to {to}, which has no copy of it; boot it from its disks with `virsh start`",
-    DeclaredDeadAndBack { to: &'a str } [CommitWithheld] =>
-        "handed over to {to}, which was declared dead and is back, so a copy there is not \
-         started automatically; check `virsh list --all` there, then either `virsh resume` that copy, or \
-         `virsh destroy` it and boot the VM from its disks with `virsh start`",
+    WithdrawnFromReachable { to: &'a str } [CommitWithheld] =>
+        "its handover to {to} was withdrawn, so a copy there is not started automatically; check \
+         `virsh list --all` there, `virsh destroy` a paused copy, and boot the VM from its disks \
+         with `virsh start`",
+    OwnedThere { to: &'a str } [CommitWithheld] =>
+        "its handover was interrupted, and {to} now owns it; run `virsh resume` there if it is \
+         paused, or `virsh start` if it is off",
     DestinationDeclaredDead { to: &'a str } [DeclaredDead] =>
         "handed over to {to}, which was declared dead; once {to} is certainly powered off, boot \
          it from its disks on another host with `virsh start`",
@@ -112,9 +115,9 @@ texts! {
     Deciding { to: &'a str, reason: &'a str } [VmInDoubt] =>
         "checking the outcome of its migration to {to}: {reason}; do not start it, and \
          watch `lifeboat status`",
-    DecidingUnreachable { to: &'a str, reason: &'a str } [VmInDoubt] =>
+    DecidingUnreachable { to: &'a str, reason: &'a str, me: &'a str } [VmInDoubt] =>
         "checking the outcome of its migration to {to}: {reason}, and {to} is unreachable; do not \
-         start it, and watch `lifeboat status`",
+         start it, and only if {to} is powered off, run `lifeboat cancel --declare-dead {to}` on {me}",
     CopyLostHere { source: &'a str } [CopyLost] =>
         "{source} handed it over, but it is missing here; boot it from its disks with `virsh \
          start`, here if it is defined here, and otherwise on {source}",

@@ -95,6 +95,7 @@ impl World {
         if self.has_gates && self.operator.follows_advice && self.is_all_reachable() {
             self.take_over_waiting_vms();
             self.unfence_held_vms();
+            self.end_withdrawn_handovers();
             self.boot_advised_vms();
         }
         if self.operator.declares_dead() {

@@ -143,7 +143,9 @@ impl World {
                 text += &format!("  vm {name} {state:?} {:?} {:?}\n", vm.state, vm.reasons);
             }
             for guest in host.hypervisor.guests.values() {
-                text += &format!("  guest {} {:?}\n", guest.vm.name, guest.place);
+                let owners = node.owner_view(guest.vm.id).map(|it| it.owners);
+                let owners = owners.map(|it| format!(", owned by {it:?}")).unwrap_or_default();
+                text += &format!("  guest {} {:?}{owners}\n", guest.vm.name, guest.place);
             }
             for (at, notice) in host.notices.iter().rev().take(8).rev() {
                 let at = at / MILLISECOND;

@@ -83,6 +83,40 @@ impl World {
         }
     }
 
+    /// After the loss of a journal, resumes or destroys paused copies and boots VMs, as `status` advises.
+    pub(super) fn end_withdrawn_handovers(&mut self) {
+        if !self.hosts.iter().any(|it| it.journal.was_lost) {
+            return;
+        }
+        for vm in Vec::from_iter(self.vms.keys().copied()) {
+            let places = self.places(vm);
+            let Some(&(source, _)) = places.iter().find(|it| it.1 == Place::MovedAway) else {
+                continue;
+            };
+            let (one, now) = (&self.hosts[source], self.now);
+            let may_start = one.awake(now).is_some_and(|it| it.may_start(one.local(now), vm));
+            let may_start = may_start && self.is_advised(source, vm, Advice::Start);
+            match places.iter().find(|(host, _)| *host != source) {
+                Some(&(host, Place::Arrived)) if self.is_advised(source, vm, Advice::Resume) => {
+                    self.mark("an operator resumed a paused copy");
+                    self.boot_guest(host, vm);
+                }
+                Some(&(host, Place::Arrived))
+                    if may_start && self.is_advised(host, vm, Advice::Destroy) =>
+                {
+                    self.mark("an operator destroyed a paused copy");
+                    self.remove(host, vm);
+                    self.boot_guest(source, vm);
+                }
+                None if may_start => {
+                    self.mark("an operator booted a VM that was taken back");
+                    self.boot_guest(source, vm);
+                }
+                _ => {}
+            }
+        }
+    }
+
     /// Boots the VMs that a takeover has left shut off, where an alarm has advised that.
     pub(super) fn boot_advised_vms(&mut self) {
         for (host, vm) in self.operator.advised_boots.clone() {

@@ -230,6 +230,7 @@ impl Daemon {
             }
             self.drain();
             self.calls.apply_waiting(&mut self.node);
+            self.standby.store_shutdowns(&self.node);
         };
         self.carrier.start_no_other();
         self.standby.stop().await;

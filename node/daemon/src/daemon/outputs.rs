@@ -14,6 +14,7 @@ use crate::drivers::{
 impl Daemon {
     pub(super) fn drain(&mut self) {
         self.hypervisor.page_cache().follow(&self.node);
+        self.standby.store_shutdowns(&self.node);
         while let Some(output) = self.node.poll_output() {
             self.perform(output);
         }

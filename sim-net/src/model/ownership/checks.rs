@@ -125,6 +125,7 @@ pub(super) enum Mark {
     Reported,
     Withdrawn,
     Advised,
+    AdviceWorked,
     Released,
     Resumed,
     ArmedAndRecovered,
@@ -161,6 +162,7 @@ impl Mark {
             Self::Misled => "ownership: a confirmation was false",
             Self::Unrecoverable => "ownership: no copy was left to heal",
             Self::Advised => "ownership: status named a command for a stuck VM",
+            Self::AdviceWorked => "ownership: the named command worked while the faults lasted",
             Self::BootedInOrder => "ownership: a recovery waited for the boot order",
             Self::LeasesDiffer => {
                 "leases: one guest stopped by its guard, and another left running"

@@ -122,6 +122,7 @@ impl World {
             (PowerOrder::Start, Some(Copy::ShutOff)) => _ = self.start_through_hook(host),
             (PowerOrder::ShutDown | PowerOrder::PowerOff, Some(Copy::Running)) => {
                 self.write(host);
+                self.owe_start();
                 self.set_domain(host, Some(Copy::ShutOff));
             }
             (PowerOrder::Define, None) if self[host].has_departed => {
@@ -282,6 +283,7 @@ impl World {
                 self.tell_source(id, DepartureEvent::SourceGone);
                 self.tell_source(id, DepartureEvent::JobEnded(Ok(())));
                 self.set_domain(from, Some(Copy::MovedAway));
+                self.owe_start();
                 self.audit.mark(Mark::Migrated);
             }
             _ => self.break_migration_of(from),

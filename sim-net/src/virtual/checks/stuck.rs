@@ -56,7 +56,8 @@ impl World {
         one.awake(self.now).is_some_and(|node| match place {
             _ if one.hypervisor.down || !node.has_permits() => false,
             Place::Arrived => one.hypervisor.guests[&vm].vm.state != RunState::Paused,
-            Place::Incoming | Place::Switching | Place::MovedAway => false,
+            Place::Incoming | Place::Switching => false,
+            Place::MovedAway => self.places(vm).len() == 1 && !self.died_with_host.contains(&vm),
             // It waits for an operator, and not for its turn.
             _ => self.is_emptied(host) && self.home(vm) == Some(host) && !node.has_current_copy(vm),
         })
@@ -93,5 +94,22 @@ impl World {
                 self.checks.object(Check::Leaves, self.now, what);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::testing::two_hosts, *};
+
+    #[test]
+    fn a_vm_that_is_off_without_advice_is_found() {
+        let mut world = two_hosts(
+            r#"permits = true
+            vm = [{ name = "web", host = "b1", memory = "1GiB" }]"#,
+        );
+        world.run_to(|it| it.now > 2 * crate::r#virtual::SECOND);
+        let vm = *world.vms.keys().next().unwrap();
+        world.turn(1, vm, Place::MovedAway);
+        world.fails(Check::Leaves, "web is stuck silently on b1", 70, |_| {});
     }
 }

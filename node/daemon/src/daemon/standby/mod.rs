@@ -147,6 +147,10 @@ impl Standby {
         self.components.as_ref().map(|it| &it.replication)
     }
 
+    pub(crate) fn store_shutdowns(&self, node: &Node) {
+        self.components.iter().for_each(|it| it.recovery.failover().store_shutdowns(node));
+    }
+
     /// Applies `[replication]` and `[failover]`, at the start and after each change.
     pub(super) fn configure(&mut self, node: &mut Node, calls: &mut Calls, config: &Arc<Config>) {
         match (&self.components, config.failover()) {

@@ -14,7 +14,11 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use lifeboat_protocol::output::{Notice, NoticeKind};
+use lifeboat_protocol::{
+    NodeId,
+    failover::Shutdown,
+    output::{Notice, NoticeKind},
+};
 use tokio::sync::{mpsc::UnboundedSender, watch};
 
 use super::{decider::Decider, lock, membership::Endpoint};
@@ -56,7 +60,8 @@ pub(crate) struct Driver {
     /// Held from a grant until it is stored.
     granting: tokio::sync::Mutex<()>,
     fencing: fencing::Switched,
-    new_shutdown: tokio::sync::Notify,
+    /// What its file says.
+    shutdowns: Mutex<BTreeMap<NodeId, Shutdown>>,
     opened_at: tokio::time::Instant,
 }
 
@@ -71,7 +76,8 @@ impl Driver {
         let failover = if config.file.is_file() { config.failover()? } else { Failover::default() };
         node.set_failover(failover.settings.clone());
         node.restore_grants(grants::stored(config));
-        shutdowns::stored(config).into_iter().for_each(|(host, it)| node.note_shutdown(host, it));
+        let shutdowns = shutdowns::stored(config);
+        shutdowns.iter().for_each(|(host, it)| node.note_shutdown(*host, it.clone()));
         node.set_lease_report(super::clock::now(), leases::stored(config)?, false);
         let setup =
             Setup { config: Arc::clone(config), failover: Arc::new(failover), former: Vec::new() };
@@ -86,7 +92,7 @@ impl Driver {
             obstacle: Mutex::default(),
             granting: tokio::sync::Mutex::default(),
             fencing: fencing::Switched::default(),
-            new_shutdown: tokio::sync::Notify::new(),
+            shutdowns: Mutex::new(shutdowns),
             opened_at: tokio::time::Instant::now(),
         }))
     }
@@ -96,7 +102,6 @@ impl Driver {
             () = self.tend_guard() => {}
             () = self.inquire() => {}
             () = self.monitor_agents() => {}
-            () = self.store_shutdowns() => {}
         }
     }
 

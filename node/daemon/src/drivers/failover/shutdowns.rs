@@ -1,17 +1,15 @@
 //! Keeps what other hosts have said about their shutdowns across a restart of the daemon. Like a grant, it ends with
 //! this host's boot, since those hosts could come and go unseen meanwhile.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf};
 
-use lifeboat_protocol::{NodeId, failover::Shutdown, output::NoticeKind};
+use lifeboat_protocol::{Node, NodeId, failover::Shutdown, output::NoticeKind};
 use lifeboat_store::{Format, PRIVATE};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::Driver;
-use crate::config::Config;
-
-const POLL: Duration = Duration::from_millis(250);
+use crate::{config::Config, drivers::lock};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Shutdowns {
@@ -40,27 +38,19 @@ impl Driver {
             self.notify(NoticeKind::Member, None, format!("{host} is {kind}"));
         }
         self.decider.note_shutdown(id, shutdown).await;
-        self.new_shutdown.notify_one();
     }
 
-    /// Never returns.
-    pub(super) async fn store_shutdowns(&self) {
-        let mut written = stored(&self.setup().config);
-        loop {
-            let hosts = self.decider.read(|node, _| node.shutdowns()).await;
-            if hosts != written {
-                let (path, all) = (path(&self.setup().config), Shutdowns { hosts });
-                if let Err(error) = lifeboat_store::write_volatile(&path, &all, PRIVATE) {
-                    warn!("{error}; a restarted daemon would take a reboot for a failure");
-                    // An outdated file could understate a loss of data.
-                    let _ = std::fs::remove_file(path);
-                }
-                written = all.hosts;
+    /// Call it before anything is sent. An answer to a host that has booted ends what that host has said.
+    pub(crate) fn store_shutdowns(&self, node: &Node) {
+        let (all, mut written) = (Shutdowns { hosts: node.shutdowns() }, lock(&self.shutdowns));
+        if all.hosts != *written {
+            let path = path(&self.setup().config);
+            if let Err(error) = lifeboat_store::write_volatile(&path, &all, PRIVATE) {
+                warn!("{error}; a restarted daemon would take a reboot for a failure");
+                // An outdated file could understate a loss of data.
+                let _ = std::fs::remove_file(path);
             }
-            match written.is_empty() {
-                true => self.new_shutdown.notified().await,
-                false => tokio::time::sleep(POLL).await,
-            }
+            *written = all.hosts;
         }
     }
 }

@@ -133,10 +133,14 @@ impl World {
                         && (!is_transient
                             || self[host].gate.is_guarded && !self[host].is_migrating()),
                 )?;
+                self.rules().vm.is_owed_start &= !self[host].runs();
                 self.stop_guest(host, is_transient);
             }
             Command::Redefine(host) => {
-                require(may_start(host) && self[host].domain.is_none() && !self[host].is_removed)?;
+                let is_known = self[host].gate.is_guarded || !self[host].gate.allows_start();
+                let is_last = self.members().all(|it| self[it].domain.is_none());
+                require(may_start(host) || is_idle(host) && is_known && is_last)?;
+                require(self[host].domain.is_none() && !self[host].is_removed)?;
                 let is_free = !self[host].is_migrating() && self[host].prepared.is_none();
                 require(
                     (is_free || self[host].gate.allows_start()) && self[host].recovering.is_none(),
@@ -275,7 +279,7 @@ impl World {
     pub(super) fn recover_strictly(&mut self, host: Name) -> Option<()> {
         let one = &self[host];
         require(one.recovering.is_none() && !one.is_removed && !self.is_virsh_at(host))?;
-        if one.view()?.awaits_boot_from.is_some() && one.owners() == [host] {
+        if one.view().is_some_and(|it| it.awaits_boot_from.is_some()) && one.owners() == [host] {
             self[host].recovering = Some(Recovering::Ended);
             self.post(host, Event::Drive);
             return Some(());
@@ -300,7 +304,8 @@ impl World {
             }
             .insert(other.id());
         }
-        order.lost.extend(one.view()?.missing_from.map(|it| Name::parse(&it).id()));
+        let missing_from = one.view().and_then(|it| it.missing_from);
+        order.lost.extend(missing_from.map(|it| Name::parse(&it).id()));
         let now = self.clock(host);
         self.insist(host, |world, is_not_held| {
             let mut order = order.clone();
@@ -321,6 +326,8 @@ impl World {
                 && self.confirms_silence(host),
         )?;
         require(self[host].strict.unfencing.is_none())?;
+        // Under the released rules, the operator confirms that the VM runs nowhere else.
+        require(!self.is_left_behind(host) || self.running().is_empty())?;
         let now = self.clock(host);
         self.insist(host, |world, is_not_held| {
             // The command first tries it on a copy of the node.

@@ -34,7 +34,7 @@ use lifeboat_protocol::{
 use lifeboat_recovery::RequestId;
 
 pub(super) use self::recovery::Driver;
-use self::{hook::Asking, leases::Leases, spec::Spec, virsh::Virsh};
+use self::{commands::Command, hook::Asking, leases::Leases, spec::Spec, virsh::Virsh};
 pub use self::{leases::walk as lease_walk, walk::walk};
 use super::{
     checks::{Mark, Rule},
@@ -84,6 +84,10 @@ impl Strict {
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct StrictVm {
     virsh: Option<Virsh>,
+    /// Whether Lifeboat has stopped the guest for a migration or for its lease, and none has run since.
+    is_owed_start: bool,
+    /// The advice that the operator has followed in vain.
+    tried: Vec<Command>,
     /// Whether the VM has stopped as a transient domain, so that only its manager has its definition.
     pub(super) is_defined_by_manager: bool,
     /// The disk of the guest that ran last, unless an operator has taken the VM over since.
@@ -246,6 +250,10 @@ impl World {
         self.end_guard(host);
     }
 
+    pub(super) fn owe_start(&mut self) {
+        self.strict.iter_mut().for_each(|it| it.vm.is_owed_start = true);
+    }
+
     pub(super) fn note_write(&mut self, host: Name) {
         let disk = self.strict.is_some().then(|| self[host].disk.clone());
         self.strict.iter_mut().zip(disk).for_each(|(strict, disk)| strict.vm.newest = disk);
@@ -262,6 +270,7 @@ impl World {
     }
 
     pub(super) fn check_strict_start(&mut self, host: Name) {
+        self.rules().vm.is_owed_start = false;
         let other = self.others(host).find(|other| self[*other].runs());
         let is_outdated =
             self.strict.as_ref().is_some_and(|it| !it.vm.newest.is_subset(&self[host].disk));

@@ -96,7 +96,8 @@ impl World {
         self.options().is_rolling && !self.has_converted(host)
     }
 
-    /// Does for a takeover by the released rules what the specification's `TakeOver` does.
+    /// Does for a takeover by the released rules what the specification's `TakeOver` does. Beside a host with the
+    /// permit it only makes a conflict, and a start would be a second instance.
     pub(super) fn note_released_takeover(&mut self, host: Name) {
         let is_taken = |(owner, cause): &(String, Cause)| {
             owner == host.text() && matches!(cause, Cause::Recovered | Cause::Unfenced)
@@ -104,6 +105,7 @@ impl World {
         if self.is_unconverted(host)
             && self[host].view().is_some_and(|it| it.owners.iter().any(is_taken))
             && std::mem::take(&mut self[host].strict.is_ordered)
+            && !self.others(host).any(|it| self.spec().has_permit(it))
         {
             self.rules().vm.newest.clear();
             self.rules().spec.last = Some(host);

@@ -14,12 +14,15 @@ use super::{
 use crate::advice::Advice;
 
 /// How often the operator waits and looks again. Enough for the longest timeout of a takeover.
-const PATIENCE: usize = 16;
+pub(super) const PATIENCE: usize = 16;
+/// How often the operator gives one command before the others.
+const TRIES: usize = 2;
 
 impl World {
     pub(super) fn follow_runbook(&mut self) {
         self.run_command(Command::Upgrade);
         self.apply(Action::Reconnect);
+        self.rules().vm.all_mut().for_each(|(_, it)| it.tried.clear());
         let mut open = Vec::new();
         for round in 0..PATIENCE {
             for host in self.names() {
@@ -73,13 +76,16 @@ impl World {
             || self.has_idle_owner()
     }
 
-    /// Gives the first command that is advised and accepted.
-    fn follow_advice(&mut self) {
+    /// Gives the first command that is advised and accepted. One that has not helped comes last.
+    pub(super) fn follow_advice(&mut self) {
         // A migration's complete copy is the newest, so its host comes first.
         let mut hosts = Vec::from_iter(self.members());
         hosts.sort_by_key(|it| !self[*it].asks(|node| node.arrivals().get(self.vm()).is_some()));
-        let advice = Vec::from_iter(hosts.into_iter().flat_map(|host| self.advice(host)));
-        _ = advice.into_iter().any(|command| self.run_command(command));
+        let mut advice = Vec::from_iter(hosts.into_iter().flat_map(|host| self.advice(host)));
+        let tried = &self.rules().vm.tried;
+        advice.sort_by_key(|command| tried.iter().filter(|it| *it == command).count() / TRIES);
+        let given = advice.into_iter().find(|command| self.run_command(*command));
+        self.rules().vm.tried.extend(given);
     }
 
     pub(in super::super) fn describe_end(&self, host: Name) -> String {
@@ -134,6 +140,19 @@ impl World {
         let (one, mut commands) = (&self[host], Vec::new());
         let (fence, is_down) = (one.gate.published.clone().flatten(), self.running().is_empty());
         let peer = self.migration_peer(host);
+        let is_stuck = one.asks(|it| !it.stuck_view(self.clock(host)).is_empty());
+        if is_stuck && peer.is_some() {
+            // The takeover of `--declare-dead` was refused.
+            commands.extend([Command::Recover(host), Command::Unfence(host)]);
+        } else if self.named_on(host).contains(&Advice::DeclareDead) {
+            commands.push(Command::DeclareDead(host));
+        }
+        let is_stale = |it: Name| {
+            one.asks(|node| node.resume_refused(it.id(), |vm| vm == self.vm()).is_some())
+        };
+        // So says `--declare-dead` itself.
+        let stale_copy =
+            peer.filter(|it| self.setup.shares_disks && is_stale(*it) && !self.reaches(host, *it));
         for code in self.codes(host) {
             commands.extend(match code {
                 Code::OrphanedCopy => peer.map(|host| Command::Stop { host, is_transient: false }),
@@ -154,9 +173,7 @@ impl World {
                 _ => None,
             });
         }
-        if one.domain == Some(Copy::Paused)
-            && one.asks(|it| !it.stuck_view(self.clock(host)).is_empty())
-        {
+        if one.domain == Some(Copy::Paused) && is_stuck {
             commands.push(Command::Stop { host, is_transient: false });
         }
         match fence {
@@ -193,6 +210,7 @@ impl World {
             // An administrator or a manager does these without any advice.
             _ => true,
         });
+        commands.extend(stale_copy.map(|_| Command::Stop { host, is_transient: false }));
         let is_lost = one.owners().iter().all(|it| self[*it].is_removed)
             && !self.members().any(|it| {
                 self[it].gate.is_guarded

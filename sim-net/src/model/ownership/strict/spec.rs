@@ -172,6 +172,10 @@ impl Spec {
             (false, self.hosts.get(&owner).filter(|it| it.permit).map(|_| owner));
     }
 
+    pub(super) fn has_permit(&self, host: Name) -> bool {
+        self.hosts.get(&host).is_some_and(|it| it.permit)
+    }
+
     /// A reservation counts once its seat is accepted, since an excuse cannot be about one that has no offer.
     pub(super) fn is_busy(&self, host: Name) -> bool {
         self.hosts.get(&host).is_some_and(|it| {
@@ -199,7 +203,7 @@ fn need(condition: bool, what: &'static str) -> Result<(), &'static str> {
 }
 
 impl World {
-    fn spec(&mut self) -> &mut Spec {
+    pub(super) fn spec(&mut self) -> &mut Spec {
         &mut self.rules().spec
     }
 

@@ -1,28 +1,30 @@
-//! Requires that `status` names a command for a VM that Lifeboat keeps off, paused or from migrating.
+//! Requires that `status` names a command for a VM that Lifeboat keeps off, paused or from migrating, and that it works.
 
 use std::collections::BTreeSet;
 
-use lifeboat_protocol::vm::Copy;
+use lifeboat_protocol::{Node, vm::Copy};
 
-use super::super::{
-    checks::{Mark, Rule},
-    host::Name,
-    world::World,
+use super::{
+    super::{
+        checks::{Mark, Rule},
+        host::Name,
+        world::World,
+    },
+    commands::Command,
+    runbook::PATIENCE,
 };
 use crate::advice::{self, Advice, NAMED_WITHIN};
 
 impl World {
     /// The commands that `status` names on any member.
     pub(super) fn named(&self) -> BTreeSet<Advice> {
-        let named = |it: Name| {
-            Some(advice::named(
-                self[it].daemon.as_ref()?,
-                self.clock(it),
-                self.vm(),
-                self[it].domain.is_some(),
-            ))
-        };
-        self.members().filter_map(named).flatten().collect()
+        self.members().flat_map(|it| self.named_on(it)).collect()
+    }
+
+    pub(super) fn named_on(&self, host: Name) -> BTreeSet<Advice> {
+        let (one, now) = (&self[host], self.clock(host));
+        let named = |node: &Node| advice::named(node, now, self.vm(), one.domain.is_some());
+        one.daemon.as_deref().map(named).unwrap_or_default()
     }
 
     /// How Lifeboat hinders the VM on a host whose daemon could say so.
@@ -45,8 +47,19 @@ impl World {
             Some(Copy::ShutOff) if one.gate.is_wanted && self.running().is_empty() => {
                 Some("is held")
             }
+            Some(Copy::ShutOff | Copy::MovedAway)
+                if self.strict.as_ref().is_some_and(|it| it.vm.is_owed_start)
+                    && self.running().is_empty()
+                    && one.owners() == [host] =>
+            {
+                Some("is left off")
+            }
             _ => None,
         }
+    }
+
+    fn hindered(&self) -> Option<(Name, &'static str)> {
+        self.members().find_map(|host| Some((host, self.hindrance(host)?)))
     }
 
     /// Lets a minute pass, unless the VM is not hindered for that long.
@@ -54,9 +67,8 @@ impl World {
         // These faults have messages of their own, and end without a command.
         self.network.stop_corrupting();
         self.names().for_each(|host| self[host].refuses_boots = false);
-        let hindered = |it: &Self| it.members().find_map(|host| Some((host, it.hindrance(host)?)));
-        self.pass_until(NAMED_WITHIN, |it| hindered(it).is_none());
-        let Some((host, how)) = hindered(self).filter(|_| self.audit.broken().is_none()) else {
+        self.pass_until(NAMED_WITHIN, |it| it.hindered().is_none());
+        let Some((host, how)) = self.hindered().filter(|_| self.audit.broken().is_none()) else {
             return;
         };
         if self.named().is_empty() {
@@ -67,6 +79,37 @@ impl World {
             self.fail(Rule::NotStuckSilently, format!("it {how} on {host:?}: {shown:?}"));
         } else {
             self.audit.mark(Mark::Advised);
+            self.in_copy(|world| world.check_advice_works(host));
+        }
+    }
+
+    /// The operator powers off what cannot be reached, so that each confirmation is true, and gives the named commands.
+    fn check_advice_works(&mut self, host: Name) {
+        // Those hosts stay off for good, which is more than the specification can know.
+        self.rules().options.is_careless = true;
+        self.rules().vm.tried.clear();
+        let mut kept = vec![host];
+        for other in self.others(host) {
+            if kept.iter().all(|it| self.reaches(*it, other)) {
+                kept.push(other);
+                self.run_command(Command::StartDaemon(other));
+            } else {
+                self.switch_off(other);
+            }
+        }
+        for _ in 0..PATIENCE {
+            self.for_each_vm(|it| it.names().for_each(|host| it[host].failing = None));
+            self.note_action();
+            self.settle();
+            if self.hindered().is_none() || self.audit.broken().is_some() {
+                return self.audit.mark(Mark::AdviceWorked);
+            }
+            self.cancel_evacuations();
+            self.follow_advice();
+        }
+        if let Some((host, how)) = self.hindered() {
+            let what = format!("it {how} on {host:?}, in spite of {:?}", self.named());
+            self.fail(Rule::NotStuckSilently, what);
         }
     }
 

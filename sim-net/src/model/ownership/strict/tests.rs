@@ -221,3 +221,41 @@ fn a_copy_that_a_migration_has_left_paused_is_named_with_its_command() {
     assert_eq!(world.audit.broken(), None, "{:#?}", world.trace);
     assert!(world.named().contains(&crate::advice::Advice::Destroy), "{:#?}", world.trace);
 }
+
+#[test]
+fn nobody_is_advised_to_destroy_the_source_of_a_post_copy_migration() {
+    let mut world = world(0, false, Options::default());
+    world.evacuate_to(B1);
+    world.set_domain(A1, Some(Copy::Switching));
+    world.pass(crate::advice::NAMED_WITHIN);
+    assert!(!world.named().contains(&crate::advice::Advice::Destroy), "{:#?}", world.trace);
+}
+
+#[test]
+fn a_reservation_beside_an_old_definition_ends_when_its_source_is_declared_dead() {
+    let mut world = world(1, false, Options::default());
+    world.set_domain(C1, Some(Copy::ShutOff));
+    world.apply(Settle);
+    assert!(world.run_command(Shared(Evacuate(C1))));
+    assert!((0..500).any(|_| world.apply(Step) && world[C1].prepared.is_some()));
+    world.play(&[Shared(PowerCut(A1)), Shared(PowerCut(A2))]);
+    world.pass(crate::advice::NAMED_WITHIN);
+    assert!(world[C1].is_migrating(), "{:#?}", world.trace);
+    world.play(&[DeclareDead(C1)]);
+    assert!(!world[C1].is_migrating() && world[C1].is_shut_off(), "{:#?}", world.trace);
+}
+
+#[test]
+fn a_recovery_of_several_vms_keeps_their_boot_order() {
+    let mut world = world(1, false, Options { more_vms: &[A1, A1], ..Options::default() });
+    world.play(&[Shared(Round), Shared(PowerCut(A1))]);
+    assert!(world.run_command(RecoverAll(B1)));
+    let mut booted = Vec::new();
+    for _ in 0..3 {
+        let runs = |world: &World| Vec::from_iter(world[B1].vms.those(|it| it.runs()));
+        world.pass_until(crate::advice::NAMED_WITHIN, |it| runs(it).len() > booted.len());
+        booted.extend(runs(&world).into_iter().find(|it| !booted.contains(it)));
+    }
+    assert!(booted.iter().eq(world.vms().iter().rev()), "{:#?}", world.trace);
+    assert_eq!(world.audit.broken(), None);
+}

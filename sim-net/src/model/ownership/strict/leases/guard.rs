@@ -180,6 +180,9 @@ impl World {
         self.log(|_| format!("  the guard of {host:?} kills its guest"));
         self.check_guard_stop(host, Mark::Killed);
         self[host].strict.is_starting = false;
+        if self[host].runs() {
+            self.owe_start();
+        }
         if self[host].is_active() {
             self.stop_guest(host, false);
         } else {

@@ -84,12 +84,17 @@ impl World {
             None => return,
             Some(Left::Link(one, other)) => self.begin_fault(Cut(one, other), FOR_EVER),
             Some(Left::Arbiter) => self.begin_fault(ArbiterDown, FOR_EVER),
-            Some(Left::Host(host)) => {
-                self.run_command(Command::Shared(Action::PowerCut(host)));
-                self.at_mut(host).boots_at = None;
-            }
+            Some(Left::Host(host)) => self.switch_off(host),
         }
         self.start_hosts(|host| left != Some(Left::Host(host)));
+    }
+
+    /// The host stays off, also if its watchdog has reset it.
+    pub(in super::super) fn switch_off(&mut self, host: Name) {
+        self.run_command(Command::Shared(Action::PowerCut(host)));
+        if self.has_leases() {
+            self.at_mut(host).boots_at = None;
+        }
     }
 
     /// Whether the VM runs soon, without an operator.
