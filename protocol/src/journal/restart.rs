@@ -27,7 +27,7 @@ pub(crate) enum Record {
     Declined(MoveId),
 }
 
-/// A guest that a migration may have left off: at its source, or at a destination whose arrival was abandoned.
+/// A guest that may have been told to shut down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Shutdown {
     pub(crate) id: MoveId,

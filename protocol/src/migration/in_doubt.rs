@@ -18,6 +18,7 @@ use crate::{
     journal::{DepartureRecord, Key, StrandedRecord, Value},
     message::Direct,
     output::{NoticeKind, Output},
+    owner_terms::Order,
     sorted::Map,
     texts::{Handover, Status},
     time::Instant,
@@ -169,6 +170,10 @@ impl Migrations<'_, &mut State> {
             match claimed {
                 _ if needs_takeover && arrival.is_empty_reservation() => {
                     arrival.source_withholds(fx)
+                }
+                // The source may have run it since, so only `unfence` or `recover` makes this copy the VM.
+                _ if needs_takeover && arrival.is_declined && arrival.restored => {
+                    self.obey(now, vm, Order::AbandonArrival, fx)
                 }
                 None if needs_takeover => {}
                 None => arrival.source_declared_dead(now, fx),

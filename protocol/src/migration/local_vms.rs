@@ -140,6 +140,7 @@ impl Migrations<'_, &mut State> {
             .filter(|vm| self.state.departures.get(*vm).is_none());
         for vm in stay.collect::<Vec<VmId>>() {
             match listed.iter().find(|one| one.id == vm).map(|one| one.state) {
+                Some(RunState::ShutOff) if !self.permits.is_current(vm) => {}
                 Some(RunState::ShutOff) => {
                     if self.state.stopped.insert(vm, true) == Some(false) {
                         fx.out_after_durable(Output::Restore { vm });

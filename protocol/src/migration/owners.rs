@@ -16,7 +16,6 @@ use crate::{
     output::Output,
     owner_terms::{Fence, Order},
     time::Instant,
-    vm::RunState,
 };
 
 /// Those rules. On a host with permits they have no record, and object to nothing.
@@ -185,12 +184,12 @@ impl Migrations<'_, &mut State> {
         };
         if abandons && let Some(one) = self.state.arrivals.get(vm) {
             let id = one.id;
-            let is_to_run = one.committed && (one.boots || one.vm.state == RunState::Running);
-            self.state.arrivals.remove(vm);
-            // Another host has taken it over. That may fail, or an operator may prefer the copy here.
-            if is_to_run && !self.permits.has_permit(vm) {
-                self.boot_when_owned(now, id, fx);
+            // Another host has taken it over or back. That may fail, or an operator may prefer the copy here.
+            let may_stay_off = one.is_declined || one.committed && !self.permits.has_permit(vm);
+            if may_stay_off && (one.boots || one.vm.state.resumes()) {
+                self.note_stopped(vm, fx);
             }
+            self.state.arrivals.remove(vm);
             fx.drop_preparation(id);
             fx.erase(&Key::Arrival(id));
             fx.out(Output::CloseMove { id });

@@ -177,16 +177,7 @@ impl Migrations<'_, &mut State> {
         self.state.restarts.guests.insert(record.id.vm, guest);
     }
 
-    /// Boots a guest that has arrived and is off, if this host comes to own it.
-    pub(super) fn boot_when_owned(&mut self, now: Instant, id: MoveId, fx: &mut Effects) {
-        self.state.restarts.forget(id.vm, fx);
-        let record = Shutdown { id, to: self.local.me, boot: self.boot(), is_committed: false };
-        fx.changes.push(Record::Shutdown(record).stored());
-        let guest = Guest { was_off: true, ..Guest::new(now, record, self.outbox.written() + 1) };
-        self.state.restarts.guests.insert(id.vm, guest);
-    }
-
-    /// Takes a journal record, after those of all migrations.
+    /// The same.
     pub(crate) fn restore_boot(&mut self, id: MoveId) {
         self.state.restarts.boots.insert(id);
         if let Some(arrival) = self.state.arrivals.by_id(id) {

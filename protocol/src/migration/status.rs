@@ -115,6 +115,19 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         }
     }
 
+    /// The VMs that a migration has left off, and that may start here.
+    pub(crate) fn left_off(&self, now: Instant) -> impl Iterator<Item = (VmId, String)> {
+        let is_idle = |vm: &VmId| self.state.departures.get(*vm).is_none();
+        let vms = self.state.stopped.keys().copied().filter(is_idle);
+        let vms = vms.filter_map(|vm| self.host.vms().get(&vm));
+        vms.filter(move |it| it.state == RunState::ShutOff && self.may_start(now, it.id)).map(
+            |it| {
+                let argument = crate::shell::last_argument(&it.name);
+                (it.id, Transfer::LeftOff { name: &it.name, argument: &argument }.text())
+            },
+        )
+    }
+
     fn is_unconfirmed(&self, now: Instant, departure: &Departure) -> bool {
         let Phase::Gone { since, .. } = departure.phase else { return false };
         let patience = match self.cluster.membership().is_up(now, departure.to) {

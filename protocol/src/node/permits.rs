@@ -101,7 +101,9 @@ impl Node {
 
     /// Why VMs stay as they are on this host, where neither [`Self::vms_view`] nor [`Self::fences`] says so.
     pub fn stuck_view(&self, now: Instant) -> Vec<(VmId, alloc::string::String)> {
-        self.permits().stuck(now)
+        let mut all = self.permits().stuck(now);
+        all.extend(self.migration().left_off(now));
+        all
     }
 
     pub(super) fn change_permits<T>(

@@ -309,9 +309,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                 || stored.migration.is_some()
                     && self.record(vm).seated().all(|it| it.host != leg.peer));
         let (record, own) = (stored.rules.record(), stored.rules.own());
-        // A migration that began before the conversion has no seat.
+        // A migration that began before the conversion has no seat. A converted takeover is older than it.
         let is_taken = own.fate() >= Some(Fate::Displaced)
-            || self.has_taken_over(vm) && leg.stage != Stage::Sending;
+            || own.has_taken_over && self.has_taken_over(vm) && leg.stage != Stage::Sending;
         let is_over = self.is_overtaken(vm)
             || is_given_up && leg.stage != Stage::Sending
             || stored.migration.is_none() && is_taken;

@@ -36,6 +36,8 @@ texts! {
     ArrivedStopped { name: &'a str, from: &'a str, to: &'a str } [ArrivedShutOff] =>
         "{name} stopped on {from} before it could migrate and is shut off on {to}; run `virsh \
          start` there",
+    LeftOff { name: &'a str, argument: &'a str } [ArrivedShutOff] =>
+        "{name} stopped while it was to migrate, and is still off; run `virsh start {argument}`",
     Arrived { name: &'a str, to: &'a str } => "{name} has arrived at {to}",
     ArrivedPaused { name: &'a str, to: &'a str } => "{name} is at {to}, paused",
     ArrivedShutOff { name: &'a str, to: &'a str } => "{name} is at {to}, shut off",

@@ -348,6 +348,7 @@ impl World {
     pub(super) fn take_command_answer(&mut self, host: Name, id: RequestId, outcome: Outcome) {
         if self[host].strict.unfencing.take_if(|it| *it == id).is_some() {
             self.log(|_| format!("  {host:?} ends its unfence: {outcome:?}"));
+            self[host].gate.is_wanted |= outcome.is_ok() && !self[host].is_active();
         }
     }
 

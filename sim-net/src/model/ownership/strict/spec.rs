@@ -453,6 +453,12 @@ impl World {
                 need(runs || was_moved || self.is_misled(), "no guest runs")?;
                 need(one.offer.is_none() && one.poll.is_none(), "it has a poll or an offer")?;
                 self.gain(host, one, step);
+                // The guest has started under the released rules, so no host has given its permit up for it.
+                if self.options().is_rolling
+                    && self.others(host).any(|it| self.spec().has_permit(it))
+                {
+                    self.spec().last = None;
+                }
             }
             Action::KeepRunning => {
                 need(

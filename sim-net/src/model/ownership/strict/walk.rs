@@ -44,11 +44,7 @@ pub(super) fn walk_with(seed: u64, is_traced: bool, lists_marks_first: bool) -> 
 pub(super) fn draw_more_vms(seed: u64) -> &'static [Name] {
     let mut random = SplitMix::named(seed, "vms");
     let several: [&[Name]; 3] = [&[Name::A1], &[Name::A1, Name::A1], &[Name::A1, Name::B1]];
-    if random.permille(250) {
-        random.pick::<&[Name]>(&several)
-    } else {
-        &[]
-    }
+    if random.permille(250) { random.pick::<&[Name]>(&several) } else { &[] }
 }
 
 pub(super) fn wander(world: &mut World, random: &mut SplitMix) {
