@@ -191,6 +191,11 @@ impl Migrations<'_, &mut State> {
                 continue;
             };
             match departure.phase {
+                // Only its confirmation was missing.
+                Phase::Gone { .. } if self.permits.has_moved_on(departure.id, node) => {
+                    let ended = departure.settled(None, 0, fx);
+                    self.departure_ended(now, vm, ended, fx);
+                }
                 // The takeover that has begun ends it.
                 Phase::Gone { .. } if self.permits.is_enabled() => {}
                 Phase::Gone { .. } => self.revoke(vm, RevokeReason::DeclaredDead, fx),
@@ -258,6 +263,9 @@ impl Migrations<'_, &mut State> {
         if copy != Copy::MovedAway && self.state.in_doubt.is_open(vm) && self.permits.has_permit(vm)
         {
             self.state.in_doubt.note_found(vm);
+            if copy == Copy::ShutOff {
+                self.note_stopped(vm, fx);
+            }
             fx.urgent();
         }
     }

@@ -74,7 +74,7 @@ impl Migrations<'_, &mut State> {
                         vm.state = RunState::Running;
                     }
                     turned.extend((vm.is_pinned() && !departure.begun()).then_some(vm.id));
-                } else if departure.begun() || !live(vm.state) || !live(departure.vm.state) {
+                } else if departure.begun() || !live(departure.vm.state) {
                     // A guest that is paused for its switchover still counts as running.
                     vm.state = departure.vm.state;
                 } else if vm.state != departure.vm.state

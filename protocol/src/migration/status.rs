@@ -64,6 +64,11 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
                     departure.confirmed.and(self.host.journal_fault_text()) =>
                     Handover::NotJournalled { to: &to, fault: &fault }.text(),
                 None if departure.lost_there => Handover::CopyLostThere { to: &to }.text(),
+                None if !silent
+                    && self.permits.has_permit(departure.id.vm)
+                    && let Some(why) =
+                        self.permits.withholds_seat(now, departure.id.vm, departure.to) =>
+                    Handover::AwaitsThirdHost { to: &to, why: &alloc::format!("{why}") }.text(),
                 None if silent && was_running =>
                     Handover::MayRunOnUnreachable { to: &to, me: &me }.text(),
                 None if silent => Handover::UnconfirmedByUnreachable { to: &to, me: &me }.text(),
@@ -167,7 +172,15 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     /// Why an incoming VM is in doubt.
     pub(crate) fn incoming_problems(&self, now: Instant, arrival: &Arrival) -> Vec<String> {
         let source = self.local.directory.name(arrival.id.source);
-        if arrival.lost {
+        let is_cut_off = !self.cluster.membership().is_up(now, arrival.id.source);
+        if arrival.lost
+            && is_cut_off
+            && !self.permits.has_taken(arrival.id.vm)
+            && self.host.vms().contains_key(&arrival.id.vm)
+        {
+            let me = self.local.directory.name(self.local.me);
+            return alloc::vec![Handover::StoppedWithoutPermit { source: &source, me: &me }.text()];
+        } else if arrival.lost {
             return alloc::vec![Handover::CopyLostHere { source: &source }.text()];
         }
         if !arrival.waits_for_word(now) {

@@ -267,7 +267,7 @@ impl Permits<'_, &mut State> {
         let Some(wish) = self.state.wishes.get(&vm) else { return };
         let is_due =
             wish.sent.is_none_or(|(at, was_ready)| was_ready != is_ready || now.since(at) >= every);
-        if is_due && self.is_up(now, wish.to) {
+        if is_due && self.is_up(now, wish.to) && !self.awaits_first_gate() {
             let request = Request {
                 shared: self.shared(vm),
                 seat: wish.seat,

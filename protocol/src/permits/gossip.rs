@@ -12,7 +12,7 @@ use core::{mem, ops::Deref, time::Duration};
 use super::{
     Permits,
     frame::{self, Author, Frame, Shared},
-    ledger::{BUCKETS, bucket},
+    ledger::{BUCKETS, Stored, bucket},
     record::Member,
     trace::{Action, Step},
 };
@@ -72,6 +72,15 @@ impl<S: Deref<Target = super::State>> Permits<'_, S> {
         Author { journal: self.me().journal, members }
     }
 
+    /// Whether this host has just converted, and its gate does not hold its VMs yet. It must not name its members
+    /// meanwhile: the others take that as a promise that it starts nothing unasked after a boot.
+    pub(super) fn awaits_first_gate(&self) -> bool {
+        let is_unheld = |(vm, it): (VmId, &Stored)| {
+            it.rules.record().is_newest(self.me()) && !self.state.facts.gated.contains(&vm)
+        };
+        !self.state.ledger.knows_any_members() && self.state.ledger.iter().any(is_unheld)
+    }
+
     pub(super) fn shared(&self, vm: VmId) -> Shared {
         self.stored(vm).map_or_else(|| Shared::empty(vm), |it| it.shared(vm))
     }
@@ -107,7 +116,7 @@ impl Permits<'_, &mut super::State> {
     ) -> Result<(), DecodeError> {
         let member = |author: &Author| Member { host: from, journal: author.journal };
         match frame::decode(bytes)? {
-            _ if !self.is_enabled() => {}
+            _ if !self.is_enabled() || self.awaits_first_gate() => {}
             Frame::Summary(theirs) if theirs == self.state.ledger.summary() => {}
             Frame::Summary(_) => send(from, &Frame::Buckets(self.state.ledger.buckets()), fx),
             Frame::Buckets(theirs) => self.compare(now, from, &theirs, fx),
@@ -163,7 +172,8 @@ impl Permits<'_, &mut super::State> {
 
     /// Learns ahead of a disaster whether the other hosts know all members.
     pub(super) fn exchange_members(&mut self, now: Instant, fx: &mut Effects) {
-        if self.state.gossip.asked_at.is_some_and(|at| now.since(at) < MEMBERS_EVERY) {
+        let is_early = self.state.gossip.asked_at.is_some_and(|at| now.since(at) < MEMBERS_EVERY);
+        if is_early || self.awaits_first_gate() {
             return;
         }
         self.state.gossip.asked_at = Some(now);

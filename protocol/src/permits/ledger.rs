@@ -178,6 +178,10 @@ impl Ledger {
         host == member || self.members.get(&host).is_some_and(|known| known.contains(&member))
     }
 
+    pub(super) fn knows_any_members(&self) -> bool {
+        !self.members.is_empty()
+    }
+
     /// Returns whether that is news.
     pub(super) fn set_members(
         &mut self,

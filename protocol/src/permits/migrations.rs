@@ -10,7 +10,7 @@ use super::{
     Permits, State,
     frame::{Objection, Purpose},
     ledger::Stored,
-    record::{Entry, Fate, Generation},
+    record::{Entry, Fate, Generation, Member},
     rules::Part,
 };
 use crate::{
@@ -122,10 +122,13 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                 && self.is_closed(id.vm)
                 && self.is_durable());
         }
-        match self.unaware_of(id.vm, to, false).filter(|host| !self.is_up(now, *host)) {
-            Some(host) => Err(Refusal::Unacknowledged(self.host_name(id.vm, host))),
-            None => Ok(false),
-        }
+        self.withholds_seat(now, id.vm, to).map_or(Ok(false), Err)
+    }
+
+    /// Why `to` gets no seat for as long as a third host is unreachable.
+    pub(crate) fn withholds_seat(&self, now: Instant, vm: VmId, to: NodeId) -> Option<Refusal> {
+        let host = self.unaware_of(vm, to, false).filter(|host| !self.is_up(now, *host))?;
+        Some(Refusal::Unacknowledged(self.host_name(vm, host)))
     }
 
     /// Whether `to` may hear that the guest is gone from here. Until it has converted, that alone lets it resume its copy.
@@ -310,7 +313,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                     && self.record(vm).seated().all(|it| it.host != leg.peer));
         let (record, own) = (stored.rules.record(), stored.rules.own());
         // A migration that began before the conversion has no seat. A converted takeover is older than it.
+        let is_forced = |(_, it): (Member, Generation)| it.cause.is_some_and(Cause::is_forced);
         let is_taken = own.fate() >= Some(Fate::Displaced)
+            || own.generation.is_none() && record.newest().any(is_forced)
             || own.has_taken_over && self.has_taken_over(vm) && leg.stage != Stage::Sending;
         let is_over = self.is_overtaken(vm)
             || is_given_up && leg.stage != Stage::Sending

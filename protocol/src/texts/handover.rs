@@ -118,6 +118,11 @@ texts! {
     DecidingUnreachable { to: &'a str, reason: &'a str, me: &'a str } [VmInDoubt] =>
         "checking the outcome of its migration to {to}: {reason}, and {to} is unreachable; do not \
          start it, and only if {to} is powered off, run `lifeboat cancel --declare-dead {to}` on {me}",
+    AwaitsThirdHost { to: &'a str, why: &'a str } [HandoverUnconfirmed] =>
+        "it waits at {to} for its permit, because {why}",
+    StoppedWithoutPermit { source: &'a str, me: &'a str } [CopyLost] =>
+        "it has stopped here, and its source {source} is unreachable; only if {source} is powered \
+         off, run `lifeboat cancel --declare-dead {source}` on {me}, and then `virsh start`",
     CopyLostHere { source: &'a str } [CopyLost] =>
         "{source} handed it over, but it is missing here; boot it from its disks with `virsh \
          start`, here if it is defined here, and otherwise on {source}",

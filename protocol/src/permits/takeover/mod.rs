@@ -307,9 +307,12 @@ impl Permits<'_, &mut State> {
         };
         let legs = self.state.legs.iter().filter(|(_, leg)| leg.peer == dead && waits(leg.stage));
         for vm in Vec::from_iter(legs.map(|(vm, _)| *vm)) {
-            // A destination that has the permit and the commit needs nothing more.
-            let is_done = self.has_permit(vm)
-                && self.state.legs.get(&vm).is_some_and(|it| it.stage == Stage::Ready);
+            let is_done = self.state.legs.get(&vm).is_some_and(|it| match it.stage {
+                // A destination that has the permit and the commit needs nothing more.
+                Stage::Ready => self.has_permit(vm),
+                Stage::Gone => self.has_moved_on(it.id, dead),
+                _ => false,
+            });
             if is_done {
                 continue;
             }

@@ -137,9 +137,11 @@ impl World {
                 self.stop_guest(host, is_transient);
             }
             Command::Redefine(host) => {
-                let is_known = self[host].gate.is_guarded || !self[host].gate.allows_start();
+                // The record may lack the VM's name, if no host has a definition or this one never had.
+                let is_known = self[host].gate.is_guarded && self[host].view().is_some();
                 let is_last = self.members().all(|it| self[it].domain.is_none());
-                require(may_start(host) || is_idle(host) && is_known && is_last)?;
+                let is_owner = self.strict.as_ref().is_some_and(|it| it.spec.has_permit(host));
+                require(may_start(host) || is_idle(host) && is_known && (is_last || is_owner))?;
                 require(self[host].domain.is_none() && !self[host].is_removed)?;
                 let is_free = !self[host].is_migrating() && self[host].prepared.is_none();
                 require(

@@ -147,6 +147,9 @@ impl World {
         } else if self.named_on(host).contains(&Advice::DeclareDead) {
             commands.push(Command::DeclareDead(host));
         }
+        if self.named_on(host).contains(&Advice::Remove) {
+            commands.extend(self.others(host).map(Command::Remove));
+        }
         let is_stale = |it: Name| {
             one.asks(|node| node.resume_refused(it.id(), |vm| vm == self.vm()).is_some())
         };
