@@ -299,7 +299,13 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     pub(super) fn order(&self, vm: VmId) -> Option<Order> {
         let (leg, stored) = (self.state.legs.get(&vm)?, self.stored(vm)?);
         if leg.stage.is_incoming() {
-            self.order_arrival(vm, leg, stored)
+            // An abandoned copy stays for the sake of its writes, and a mere definition has none.
+            let is_useless =
+                leg.is_only_definition && !leg.is_committed && !stored.rules.has_permit();
+            match self.order_arrival(vm, leg, stored)? {
+                Order::AbandonArrival if is_useless => Some(Order::RollBackArrival),
+                order => Some(order),
+            }
         } else {
             self.order_departure(vm, leg, stored)
         }
@@ -376,10 +382,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             return (!self.is_active(vm)).then_some(order);
         }
         if self.is_never_seated(vm, leg, stored) {
-            // Files could have writes that no other copy has, but a definition is only in the way.
-            let is_useless =
-                leg.is_only_definition && !leg.is_committed && !stored.rules.has_permit();
-            return Some(if is_useless { Order::RollBackArrival } else { Order::AbandonArrival });
+            return Some(Order::AbandonArrival);
         }
         let has_no_source = stored.migration.is_some_and(|(_, source, _)| self.is_gone(vm, source));
         // A migration that began before the conversion has no seat, so its generation cannot be overtaken.

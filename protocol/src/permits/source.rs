@@ -177,7 +177,9 @@ impl Permits<'_, &mut State> {
         let may_grant = match purpose {
             Purpose::Borrow => self.is(vm, Rules::has_ordinary_seat),
             _ => {
-                self.may_found(now, vm) || self.is(vm, |it| it.has_permit() && it.is_sole_newest())
+                // A later seat without a generation is that of a takeover.
+                self.may_found(now, vm) && entry.seat <= seat
+                    || self.is(vm, |it| it.has_permit() && it.is_sole_newest())
             }
         };
         let is_busy = self.is(vm, |it| it.part() != Part::None) && purpose != Purpose::Borrow;
