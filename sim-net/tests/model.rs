@@ -372,6 +372,10 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
         1202096, 1320291, 3495092, 3686389,
     ];
     let stops_after_failed_switchovers = [221234];
+    let conversions_before_power_cuts = [470396, 496048, 527243];
+    let stuck_migrations =
+        [460356, 460370, 475824, 482061, 491661, 495927, 505609, 512506, 542968, 544057, 548037];
+    let vms_left_off = [461888, 463801, 470134, 488544];
     let found = [
         &overtaken_migrations[..],
         &conversions_during_migrations,
@@ -379,6 +383,9 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
         &starts_by_others,
         &takeovers,
         &stops_after_failed_switchovers,
+        &conversions_before_power_cuts,
+        &stuck_migrations,
+        &vms_left_off,
     ];
     // The fixed seeds have the walks up to 300.
     for seed in (301..=500).chain(found.concat()) {
@@ -395,6 +402,7 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
         "declared dead",
         "refused",
         "stuck VM",
+        "command worked",
         "boot order",
     ] {
         assert!(marks.iter().any(|it| it.contains(mark)), "no walk has {mark}");

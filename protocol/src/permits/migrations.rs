@@ -334,7 +334,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             stored.notes.0.get(&leg.peer).is_some_and(|it| it.has_copy) && self.is_member(leg.peer);
         match (stored.rules.has_permit(), leg.stage) {
             _ if stored.recovering.is_some() => Some(Order::AbandonDeparture),
-            (_, Stage::Sending) if is_given_up && !is_over => Some(Order::KeepDeparture),
+            (_, Stage::Sending) if (is_given_up || !self.is_member(leg.peer)) && !is_over => {
+                Some(Order::KeepDeparture)
+            }
             (_, Stage::Sending) => (is_over && !self.runs(vm)).then_some(Order::AbandonDeparture),
             (true, Stage::Returning) => None,
             // Its disks are complete, and an administrator may have resumed the guest there.
@@ -371,6 +373,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                 Stage::Void => has_gone_on || self.listed(vm).is_none(),
                 // The list may lack a guest that has just arrived, and this host's record its source.
                 Stage::Complete { .. } => has_gone_on && !leg.is_live,
+                // Its commit is older than the conversion, and so than any takeover since.
+                Stage::Ready if record.newest().any(|(it, _)| record.entry(it).has_taken_over) => {
+                    has_gone_on
+                }
                 _ => is_refused && has_gone_on,
             }
     }
@@ -385,6 +391,11 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             return Some(Order::AbandonArrival);
         }
         let has_no_source = stored.migration.is_some_and(|(_, source, _)| self.is_gone(vm, source));
+        // Its guest has ended, and nobody is left to commit it or to take it back.
+        let is_orphaned = has_no_source && leg.is_restored && !leg.is_committed;
+        if is_orphaned && leg.stage == Stage::Receiving && is_listed && !self.is_active(vm) {
+            return Some(Order::AbandonArrival);
+        }
         // A migration that began before the conversion has no seat, so its generation cannot be overtaken.
         let is_taken_unseated = stored.migration.is_none()
             && matches!(leg.stage, Stage::Complete { .. })

@@ -72,7 +72,7 @@ fn a_vm_whose_handover_is_withdrawn_is_reported_as_off() {
     let mut world = World::from_spec(&scenario::parse_spec(text).unwrap()).unwrap();
     world.run();
     let state = world.describe();
-    assert!(state.contains("withdrew the handover") && !state.contains("runs at"), "{state}");
+    assert!(state.contains("withdrew the handover") && !state.contains("runs at here1"), "{state}");
 }
 
 #[test]

@@ -109,6 +109,7 @@ impl World {
         self.start_recovery(host);
         self.restore_leases(host);
         self.report_facts(host);
+        self.follow_lapses(host);
         self.post(host, Event::List);
     }
 

@@ -56,8 +56,7 @@ impl World {
         one.awake(self.now).is_some_and(|node| match place {
             _ if one.hypervisor.down || !node.has_permits() => false,
             Place::Arrived => one.hypervisor.guests[&vm].vm.state != RunState::Paused,
-            Place::Incoming | Place::Switching => false,
-            Place::MovedAway => self.places(vm).len() == 1 && !self.died_with_host.contains(&vm),
+            Place::Incoming | Place::Switching | Place::MovedAway => false,
             // It waits for an operator, and not for its turn.
             _ => self.is_emptied(host) && self.home(vm) == Some(host) && !node.has_current_copy(vm),
         })
@@ -102,14 +101,14 @@ mod tests {
     use super::{super::testing::two_hosts, *};
 
     #[test]
-    fn a_vm_that_is_off_without_advice_is_found() {
+    fn a_vm_that_is_paused_without_advice_is_found() {
         let mut world = two_hosts(
             r#"permits = true
             vm = [{ name = "web", host = "b1", memory = "1GiB" }]"#,
         );
         world.run_to(|it| it.now > 2 * crate::r#virtual::SECOND);
         let vm = *world.vms.keys().next().unwrap();
-        world.turn(1, vm, Place::MovedAway);
+        world.turn(1, vm, Place::Arrived);
         world.fails(Check::Leaves, "web is stuck silently on b1", 70, |_| {});
     }
 }

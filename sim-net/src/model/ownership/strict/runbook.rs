@@ -176,7 +176,7 @@ impl World {
                 _ => None,
             });
         }
-        if one.domain == Some(Copy::Paused) && is_stuck {
+        if one.domain == Some(Copy::Paused) && self.named_on(host).contains(&Advice::Destroy) {
             commands.push(Command::Stop { host, is_transient: false });
         }
         match fence {

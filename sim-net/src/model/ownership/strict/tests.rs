@@ -234,10 +234,9 @@ fn nobody_is_advised_to_destroy_the_source_of_a_post_copy_migration() {
 #[test]
 fn a_reservation_beside_an_old_definition_ends_when_its_source_is_declared_dead() {
     let mut world = world(1, false, Options::default());
-    world.set_domain(C1, Some(Copy::ShutOff));
-    world.apply(Settle);
     assert!(world.run_command(Shared(Evacuate(C1))));
     assert!((0..500).any(|_| world.apply(Step) && world[C1].prepared.is_some()));
+    world.set_domain(C1, Some(Copy::ShutOff));
     world.play(&[Shared(PowerCut(A1)), Shared(PowerCut(A2))]);
     world.pass(crate::advice::NAMED_WITHIN);
     assert!(world[C1].is_migrating(), "{:#?}", world.trace);
@@ -258,4 +257,57 @@ fn a_recovery_of_several_vms_keeps_their_boot_order() {
     }
     assert!(booted.iter().eq(world.vms().iter().rev()), "{:#?}", world.trace);
     assert_eq!(world.audit.broken(), None);
+}
+
+/// Lets these faults and commands follow each step of a handover to b1 in turn. Some are refused at some steps.
+fn check_at_each_step(moving: Command, sequence: &[Command]) {
+    let mut world = world(1, false, Options { is_careless: true, ..Options::default() });
+    world.play(&[Shared(Round)]);
+    assert!(world.run_command(moving));
+    let mut steps = 0;
+    while !world.is_at_rest() {
+        world.apply(Step);
+        if world[B1].domain.is_none() || !world[A1].is_migrating() {
+            continue;
+        }
+        steps += 1;
+        let mut copy = world.clone();
+        for command in sequence {
+            copy.run_command(*command);
+            copy.apply(Settle);
+        }
+        copy.in_copy(World::check_not_stuck);
+        copy.run_command(Heal);
+        let end = copy.trace.iter().flatten().filter(|it| !it.contains(" stores "));
+        assert_eq!(
+            copy.audit.broken(),
+            None,
+            "{moving:?} {sequence:?}: {:#?}",
+            Vec::from_iter(end)
+        );
+    }
+    assert!(steps >= 5, "{moving:?} has only {steps} steps");
+}
+
+#[test]
+fn several_faults_during_a_handover_leave_no_vm_stuck() {
+    let (off, on) = (|host| Shared(PowerCut(host)), |host| Shared(Boot(host)));
+    let stop = Stop { host: B1, is_transient: false };
+    let back = VirshMigrate { to: A1, undefines: true, ticks: 1 };
+    let sequences: [&[Command]; 10] = [
+        &[off(A1), Remove(A1)],
+        &[off(B1), Remove(B1)],
+        &[off(A1), off(B1), on(B1)],
+        &[Shared(Isolate(B1)), stop, Shared(Reconnect), off(A1), on(A1)],
+        &[off(A1), off(C1), DeclareDead(B1)],
+        &[off(B1), off(C1), DeclareDead(A1)],
+        &[off(A1), Recover(B1), on(A1), off(B1), Reinstall(B1)],
+        &[off(A1), Reinstall(A1), StopDaemon(B1), back],
+        &[Shared(Isolate(B1)), Unfence(A1), Shared(Reconnect)],
+        &[Shared(Isolate(B1)), Unfence(A1), Recover(B1), off(A1), Shared(Reconnect), Reinstall(A1)],
+    ];
+    for sequence in sequences {
+        check_at_each_step(Shared(Evacuate(B1)), sequence);
+        check_at_each_step(Shared(Restart(B1)), sequence);
+    }
 }

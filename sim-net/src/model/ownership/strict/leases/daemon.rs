@@ -75,6 +75,12 @@ impl World {
         });
     }
 
+    pub(in super::super::super) fn follow_lapses(&mut self, host: Name) {
+        if self.has_leases() {
+            self.for_each_vm(|world| world.follow_lapse(host));
+        }
+    }
+
     /// A lapse is a power cut for the specification, once the daemon has given up its permit for good.
     fn follow_lapse(&mut self, host: Name) {
         let Some(node) = &self[host].daemon else { return };
@@ -95,7 +101,7 @@ impl World {
     }
 
     pub(super) fn exchange_wishes(&mut self, host: Name) -> Option<()> {
-        self.for_each_vm(|world| world.follow_lapse(host));
+        self.follow_lapses(host);
         let now = self.is_turn(host, 2).then(|| self.clock(host))?;
         let (wishes, guests) = (self.call(host, |node| node.take_wishes(now))?, self.guests(host));
         self.ask_guard(host, |holder, now| holder.wish(now, wishes, &guests))?;
