@@ -374,7 +374,7 @@ impl World {
             }
         }
         self.input(host, Input::Command(NodeCommand::DeclareDead { node: dead, whole_site }));
-        vms.into_iter().for_each(|vm| self.with_vm(vm, |it| it[host].strict.is_ordered = true));
+        vms.into_iter().for_each(|vm| self.with_vm(vm, |it| it.note_declaration(host)));
         self.audit.mark(Mark::DeclaredDead);
         Some(())
     }

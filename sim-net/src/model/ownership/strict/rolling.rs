@@ -113,7 +113,17 @@ impl World {
         }
     }
 
-    /// The same for a migration and `Take`, if its guest runs on the newest disk.
+    /// Under the released rules, `--declare-dead` ends a handover at once, and records no takeover.
+    pub(super) fn note_declaration(&mut self, host: Name) {
+        if self.is_unconverted(host) {
+            self.rules().vm.newest.clear();
+            self.rules().spec.last = None;
+        } else {
+            self[host].strict.is_ordered = true;
+        }
+    }
+
+    /// Does what the specification's `Take` does for a migration, if its guest runs on the newest disk.
     pub(super) fn note_released_arrival(&mut self, host: Name) {
         if self.is_unconverted(host)
             && self[host]
