@@ -376,6 +376,7 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
     let stuck_migrations =
         [460356, 460370, 475824, 482061, 491661, 495927, 505609, 512506, 542968, 544057, 548037];
     let vms_left_off = [461888, 463801, 470134, 488544];
+    let evictions_beside_requests = [600403, 606805];
     let found = [
         &overtaken_migrations[..],
         &conversions_during_migrations,
@@ -386,6 +387,7 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
         &conversions_before_power_cuts,
         &stuck_migrations,
         &vms_left_off,
+        &evictions_beside_requests,
     ];
     // The fixed seeds have the walks up to 300.
     for seed in (301..=500).chain(found.concat()) {

@@ -167,8 +167,10 @@ impl Migrations<'_, &mut State> {
                 continue;
             };
             let needs_takeover = self.permits.is_enabled() && !arrival.vm.policy.post_copy;
+            // Without an owner, only the arrival keeps a definition here from starting.
+            let is_owned = self.permits.roles(vm).is_some();
             match claimed {
-                _ if needs_takeover && arrival.is_empty_reservation() => {
+                _ if needs_takeover && is_owned && arrival.is_empty_reservation() => {
                     arrival.source_withholds(fx)
                 }
                 // The source may have run it since, so only `unfence` or `recover` makes this copy the VM.

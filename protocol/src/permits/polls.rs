@@ -76,7 +76,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             return (!self.state.yielding.contains_key(&vm) && !self.awaits_take(now, vm))
                 .then_some(Asks::Seats);
         }
-        let is_idle = !self.state.legs.contains_key(&vm) && !self.has_requests(vm);
+        // A request that is granted ends the poll. One that is refused must not, since each poll makes its host ask anew.
+        let is_wanted = self.has_requests(vm) && rules.poll().is_none();
+        let is_idle = !self.state.legs.contains_key(&vm) && !is_wanted;
         let can_evict = is_idle && self.others().all(|host| self.is_up(now, host));
         (can_evict && rules.record().seated().any(|it| self.is_gone(vm, it)))
             .then_some(Asks::Members)

@@ -63,6 +63,11 @@ impl Record {
         self.0.values().any(|it| it.has_taken_over)
     }
 
+    /// The number up to which each member's generations are superseded. A conversion can name one that it lacks.
+    pub fn superseded(&self) -> impl Iterator<Item = (Member, Number)> {
+        self.0.iter().filter_map(|(member, it)| Some((*member, it.superseded?.0)))
+    }
+
     /// Each member's latest seat, and whether that is open.
     pub fn seats(&self) -> impl Iterator<Item = (Member, Number, bool)> {
         let granted = self.0.iter().filter(|(_, it)| it.seat != Number::default());

@@ -43,6 +43,10 @@ impl World {
             } else if open.is_empty() {
                 return self.for_each_vm(Self::note_healing);
             }
+            // An open takeover keeps a host off. Another would keep it so.
+            if self.members().any(|it| !self[it].has_power) && round < PATIENCE / 2 {
+                continue;
+            }
             self.cancel_evacuations();
             self.repeat_lost_removal();
             open.iter().for_each(|vm| self.with_vm(*vm, Self::follow_advice));

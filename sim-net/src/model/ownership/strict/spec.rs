@@ -274,6 +274,7 @@ impl World {
         match &step.action {
             Action::Convert => {
                 one.view = View::of(&step.record);
+                one.view.superseded.extend(step.record.superseded());
                 one.permit = step.has_permit;
                 // The released rules are not specified, so this trusts the node that its seat is an ordinary one.
                 one.accepted.extend(
