@@ -88,7 +88,9 @@ impl World {
         if !self.hosts.iter().any(|it| it.journal.was_lost) {
             return;
         }
-        for vm in Vec::from_iter(self.vms.keys().copied()) {
+        // A guest that has died with its host needs a recovery instead.
+        let vms = self.vms.keys().copied().filter(|vm| !self.died_with_host.contains(vm));
+        for vm in Vec::from_iter(vms) {
             let places = self.places(vm);
             let Some(&(source, _)) = places.iter().find(|it| it.1 == Place::MovedAway) else {
                 continue;
