@@ -157,18 +157,23 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             && self.listed(vm).is_some_and(|it| !it.is_resting)
     }
 
-    /// The open seat of a journal that this host has lost, if another host has the VM. It may have expected the guest.
-    fn forgotten_seat(&self, vm: VmId) -> Option<Entry> {
+    /// An open seat that this host's journal has lost, if another host has the VM. It may have expected the guest.
+    fn forgotten_seat(&self, vm: VmId) -> Option<(Member, Entry)> {
         let (me, record) = (self.me(), self.record(vm));
-        let lost = record.seated().filter(|it| it.host == me.host && *it != me).last()?;
+        // A disk that loses only its last writes leaves the member as it was.
+        let is_own_unknown =
+            self.is(vm, |it| it.part() == Part::None && !it.has_accepted(it.own().seat));
+        let is_lost = |it: &Member| it.host == me.host && (*it != me || is_own_unknown);
+        let lost = record.seated().filter(is_lost).last()?;
         let is_here = record.newest().any(|(it, its)| it.host == me.host && its.cause.is_some());
-        (!is_here).then(|| record.entry(lost))
+        (!is_here).then(|| (lost, record.entry(lost)))
     }
 
     /// The host that has given up its permit for that seat: by a commit, or before a post-copy migration.
     fn forgotten_source(&self, vm: VmId) -> Option<NodeId> {
-        let entry = self.forgotten_seat(vm)?;
-        let admitted = entry.generation.filter(|_| entry.fate().is_none());
+        let (member, entry) = self.forgotten_seat(vm)?;
+        // A power cut also leaves a seat of this member, and the guest is then another than the one admitted.
+        let admitted = entry.generation.filter(|_| entry.fate().is_none() && member != self.me());
         admitted.and_then(|it| Some(it.migration?.source)).or(self.listed(vm)?.committed_by)
     }
 
@@ -221,7 +226,7 @@ impl Permits<'_, &mut State> {
     }
 
     pub(super) fn take_forgotten_commit(&mut self, from: NodeId, vm: VmId, seat: Number) {
-        if self.forgotten_seat(vm).is_some_and(|it| it.seat == seat) && self.is_active(vm) {
+        if self.forgotten_seat(vm).is_some_and(|(_, it)| it.seat == seat) && self.is_active(vm) {
             self.state.guests.all.entry(vm).and_modify(|it| it.committed_by = Some(from));
         }
     }

@@ -22,7 +22,8 @@ impl World {
     /// Whether `status` on a host names this command for a VM.
     pub(crate) fn is_advised(&self, host: usize, vm: VmId, command: Advice) -> bool {
         let one = &self.hosts[host];
-        let is_here = one.hypervisor.guests.contains_key(&vm);
+        // The hypervisor does not list a guest that has migrated away.
+        let is_here = one.hypervisor.guests.get(&vm).is_some_and(|it| it.place != Place::MovedAway);
         let named = |node| advice::named(node, one.local(self.now), vm, is_here);
         one.awake(self.now).is_some_and(|node| named(node).contains(&command))
     }
