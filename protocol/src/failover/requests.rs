@@ -48,6 +48,8 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
         }
         let leased = settings.vms.iter().filter(|(_, it)| it.uses_leases && arbiter.is_some());
         for (&vm, choice) in leased.filter(|_| !self.permits.is_removed()) {
+            // Their grants end the doubt, also while the arbiter is unreachable.
+            wishes.takers.extend(self.permits.mistaken(now, vm));
             let roles = self.permits.roles(vm);
             wishes.owned.extend(roles.as_ref().filter(|it| it.owner == me).map(|_| vm));
             let takers = roles.into_iter().flat_map(|it| it.takers);

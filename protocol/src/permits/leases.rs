@@ -117,21 +117,21 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
     /// Whether this host may take a step for the VM now.
     pub(crate) fn is_leased(&self, now: Instant, vm: VmId) -> bool {
-        let is_mistaken = || {
-            let mut seated = self.record(vm).seated().map(|it| it.host);
-            let waived = self.waived(now, vm);
-            seated.any(|it| {
-                it != self.local.me
-                    && self.is_member(it)
-                    && !waived.contains(&it)
-                    && self.leases.may_be_mistaken(vm, it)
-            })
-        };
         self.leases.covers(now, vm)
             && (!self.leases.concerns(vm)
                 || self.runs(vm)
                 || self.is(vm, is_in_use)
-                || !is_mistaken())
+                || self.mistaken(now, vm).next().is_none())
+    }
+
+    /// The hosts with a seat that may still count on a promise which this host has lost with its files.
+    pub(crate) fn mistaken(&self, now: Instant, vm: VmId) -> impl Iterator<Item = NodeId> {
+        self.record(vm).seated().map(|it| it.host).filter(move |it| {
+            *it != self.local.me
+                && self.leases.may_be_mistaken(vm, *it)
+                && self.is_member(*it)
+                && !self.waived(now, vm).contains(it)
+        })
     }
 
     /// Whether this host has kept its permit through a lapse, and may not use it yet.
