@@ -414,7 +414,14 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
 #[test]
 fn lease_walks_hold_and_reach_every_kind_of_failover() {
     let mut marks = std::collections::BTreeSet::new();
-    for seed in (0..250).chain([5587, 8074, 16093, 321425, 349111, 392268]) {
+    let new_arbiters_that_are_down = [640666, 641962];
+    let starts_that_a_stalled_guard_refuses = [642411, 660815];
+    let found = [
+        &[5587, 8074, 16093, 321425, 349111, 392268][..],
+        &new_arbiters_that_are_down,
+        &starts_that_a_stalled_guard_refuses,
+    ];
+    for seed in (0..250).chain(found.concat()) {
         let walk = ownership::lease_walk(seed, false);
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
         marks.extend(walk.marks);

@@ -1,7 +1,7 @@
 //! Starts the VMs that libvirt was asked to start while they were held, most urgent first.
 
 use alloc::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     format,
     string::String,
     vec::Vec,
@@ -20,6 +20,9 @@ use crate::{
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// The time between two lists of the hypervisor while no VM may start.
 const LISTED_EVERY: Duration = Duration::from_secs(2);
+/// A start can fail for a moment. After the last attempt, an administrator may be working on the VM.
+const ATTEMPTS: u32 = 5;
+const TRIED_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Default, Hash)]
 pub(crate) struct HeldStarts {
@@ -28,6 +31,8 @@ pub(crate) struct HeldStarts {
     queue: VecDeque<Work>,
     looked_at: Instant,
     listed_at: Instant,
+    /// The wanted VMs that did not start: how often, and when last. They keep their marks, so a later daemon knows them.
+    failures: BTreeMap<VmId, (u32, Instant)>,
 }
 
 #[derive(Debug, Clone, Hash)]
@@ -73,8 +78,10 @@ impl HeldStarts {
     fn step(&mut self, cx: &mut Context, gate: &mut Gate) -> Option<Stage> {
         Some(match &mut self.stage {
             Stage::Idle => match self.queue.pop_front() {
+                Some(Work::Start(vm, _)) if self.must_wait(cx, vm) => Stage::Idle,
                 Some(work) => begin(cx, gate, work),
                 None => {
+                    self.forget_failures(cx, gate);
                     self.has_work(cx, gate)?.then(|| Stage::ListingMarks(gate.flush(cx.now)))?
                 }
             },
@@ -99,20 +106,25 @@ impl HeldStarts {
                 _ = gate.flushed(cx, *flush)?;
                 Stage::Starting(*vm, name.clone(), cx.run(Job::Start(*vm)))
             }
-            Stage::Starting(vm, name, job) => {
-                let (kind, text) = match cx.result(*job)? {
-                    Ok(()) => (NoticeKind::Vm, format!("{name} was held after the boot, and has started")),
-                    Err(why) => (
-                        NoticeKind::Failed,
-                        Code::VmHeld.tag(format_args!(
-                            "{name} was held after the boot, and did not start ({}); run `virsh start`",
-                            why.text
-                        )),
-                    ),
-                };
-                cx.notify(kind, None, text);
-                Stage::Forgetting(cx.run(Job::ForgetWanted(*vm)))
-            }
+            Stage::Starting(vm, name, job) => match cx.result(*job)? {
+                Ok(()) => {
+                    let text = format!("{name} is no longer held, and has started");
+                    cx.notify(NoticeKind::Vm, None, text);
+                    Stage::Forgetting(cx.run(Job::ForgetWanted(*vm)))
+                }
+                Err(why) => {
+                    let attempt = self.failures.get(vm).map_or(0, |(count, _)| *count) + 1;
+                    self.failures.insert(*vm, (attempt, cx.now));
+                    let text = Code::VmHeld.tag(format_args!(
+                        "{name} is no longer held, but did not start at attempt {attempt} of {ATTEMPTS} ({}); \
+                         see `lifeboat status`",
+                        why.text
+                    ));
+                    cx.notify(NoticeKind::Failed, None, text);
+                    gate.change_facts(cx, |facts| _ = facts.unstarted.insert(*vm, why.text));
+                    Stage::Idle
+                }
+            },
             Stage::Forgetting(job) => {
                 _ = cx.result::<()>(*job)?;
                 gate.note_marks_changed();
@@ -120,6 +132,20 @@ impl HeldStarts {
                 Stage::Idle
             }
         })
+    }
+
+    fn must_wait(&self, cx: &Context, vm: VmId) -> bool {
+        let is_early =
+            |(count, at): &(u32, Instant)| *count >= ATTEMPTS || cx.now < *at + TRIED_EVERY;
+        self.failures.get(&vm).is_some_and(is_early) && !belongs_to_another(cx.node, vm)
+    }
+
+    fn forget_failures(&mut self, cx: &mut Context, gate: &mut Gate) {
+        let before = self.failures.len();
+        self.failures.retain(|vm, _| gate.marks().wanted.contains(vm));
+        if self.failures.len() < before {
+            gate.change_facts(cx, |it| it.unstarted.retain(|vm, _| self.failures.contains_key(vm)));
+        }
     }
 
     fn has_work(&mut self, cx: &mut Context, gate: &Gate) -> Option<bool> {
@@ -131,8 +157,8 @@ impl HeldStarts {
         self.looked_at = now;
         cx.reached(now + LOOK_EVERY);
         let is_stale = now.since(self.listed_at) >= LISTED_EVERY;
-        let can_act =
-            |vm| is_stale || cx.node.may_start(now, vm) || belongs_to_another(cx.node, vm);
+        let may_start = |vm| cx.node.may_start(now, vm) && !self.must_wait(cx, vm);
+        let can_act = |vm| is_stale || may_start(vm) || belongs_to_another(cx.node, vm);
         Some(!marks.released.is_empty() || due(gate).into_iter().any(can_act))
     }
 

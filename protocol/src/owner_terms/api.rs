@@ -1,6 +1,10 @@
 //! What a driver tells the ownership component, and what it is told.
 
-use alloc::{collections::BTreeSet, string::String, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+    vec::Vec,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +68,8 @@ pub struct Facts {
     pub incompatible: BTreeSet<NodeId>,
     /// The VMs that were recovered without a record, each with a lost host that has not learnt of it.
     pub unannounced: BTreeSet<(VmId, NodeId)>,
+    /// The VMs that did not start when their hold had ended, each with the hypervisor's reason.
+    pub unstarted: BTreeMap<VmId, String>,
     /// For models: whether to record the steps for [`crate::Node::take_ownership_steps`].
     #[doc(hidden)]
     pub is_traced: bool,

@@ -48,6 +48,13 @@ pub(crate) fn recovered_unbooted(vm: &str) -> String {
     ))
 }
 
+pub(crate) fn unstarted(vm: &str, why: &str) -> String {
+    Code::VmHeld.tag(format_args!(
+        "{vm} is no longer held, but did not start ({why}); fix that, then run `virsh start {}`",
+        shell::last_argument(vm)
+    ))
+}
+
 pub(crate) fn not_booted(vm: &str, source: &str) -> String {
     Code::ArrivedShutOff.tag(format_args!(
         "{vm} is taken over and stays shut off, because it had gone back to {source}, whose disks may be newer; \

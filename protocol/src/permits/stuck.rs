@@ -22,7 +22,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             self.state.guests.vms().filter_map(|vm| Some((vm, self.paused_copy(now, vm)?)));
         let unbooted = self.state.unbooted.keys().filter(|vm| self.is_left_unbooted(now, **vm));
         let unbooted = unbooted.map(|vm| (*vm, texts::recovered_unbooted(&self.name(*vm))));
-        refusals.chain(paused).chain(unbooted).collect()
+        let unstarted = self.state.facts.unstarted.iter();
+        let unstarted = unstarted.filter(|(vm, _)| self.has_copy(**vm) && !self.is_active(**vm));
+        let unstarted = unstarted.map(|(vm, why)| (*vm, texts::unstarted(&self.name(*vm), why)));
+        refusals.chain(paused).chain(unbooted).chain(unstarted).collect()
     }
 
     /// Its recovery has failed or was interrupted just before the boot.

@@ -183,7 +183,8 @@ impl World {
             }
             Job::Start(_) => {
                 self.audit.mark(Mark::Replayed);
-                if !self[host].is_shut_off() || !self.start_through_hook(host) {
+                let can_boot = self[host].is_shut_off() && !self[host].refuses_boots;
+                if !can_boot || !self.start_through_hook(host) {
                     return Err(Failure::refused("libvirt has not started it"));
                 }
             }

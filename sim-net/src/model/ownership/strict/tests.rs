@@ -1,4 +1,4 @@
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use lifeboat_protocol::{ownership::Fence, vm::Copy};
 
@@ -15,6 +15,7 @@ use super::{
     Options,
     commands::Command::{self, *},
 };
+use crate::advice::Advice;
 
 fn world(standbys: usize, shares_disks: bool, options: Options) -> World {
     let mut world = World::strict_world(Setup { hosts: 4, standbys, shares_disks }, options, true);
@@ -60,6 +61,41 @@ fn a_vm_that_was_never_moved_starts_without_a_peer() {
     let mut world = world(0, false, Options::default());
     world.play(&[Shared(Isolate(A1)), Shared(PowerCut(A1)), Shared(Boot(A1))]);
     world.expect_at(&[A1]);
+}
+
+/// The VM is held after a boot. Its hold ends, and its host refuses to start it.
+fn world_with_a_failed_start() -> World {
+    let mut world = world(1, false, Options::default());
+    world.play(&[Shared(Round), Shared(Isolate(A1)), Shared(PowerCut(A1)), Shared(Boot(A1))]);
+    world[A1].refuses_boots = true;
+    world.play(&[Shared(Reconnect)]);
+    world.expect_at(&[]);
+    assert_eq!(world.named(), [Advice::Start].into());
+    world
+}
+
+#[test]
+fn a_held_vm_starts_after_a_brief_failure() {
+    let mut world = world_with_a_failed_start();
+    world[A1].refuses_boots = false;
+    world.pass(Duration::from_secs(15));
+    world.expect_at(&[A1]);
+    assert_eq!(world.named(), [].into());
+}
+
+#[test]
+fn a_held_vm_that_keeps_failing_stays_in_status_and_is_left_to_its_administrator() {
+    let mut world = world_with_a_failed_start();
+    world.play(&[Shared(RestartDaemon(A1))]);
+    world.pass(Duration::from_secs(90));
+    world[A1].refuses_boots = false;
+    world.pass(Duration::from_secs(90));
+    world.expect_at(&[]);
+    assert_eq!(world.named(), [Advice::Start].into());
+    world.play(&[Start(A1)]);
+    world.expect_at(&[A1]);
+    world.play(&[Stop { host: A1, is_transient: false }]);
+    assert_eq!(world.named(), [].into());
 }
 
 #[test]
