@@ -95,6 +95,8 @@ pub enum Obstacle {
     NoAgent(String),
     /// Another host still reaches this one.
     Reached(String),
+    /// The recovering host has made a promise of its own for the VM, and gets no lease for it.
+    Unleased(String),
 }
 
 /// An opted-in VM that this host could recover.
@@ -274,9 +276,11 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
         let (owner, name) = (case.roles.owner, |host| self.local.directory.name(host));
         // The last renewal of a host that has lost power can be a little later than its last message, or the owner's.
         let owner_lost_at = self.renewed_at(owner).filter(|_| !self.renews(now, owner));
-        // It gets the time to renew its lease, which the hold for that takeover has prevented.
+        // It gets the time to renew its lease, which the hold for that takeover has prevented. That must not delay its
+        // fencing, since the data loss grows until then.
         let is_reached = |host: &NodeId| {
-            let at = self.state.reached.get(host);
+            let is_off = self.state.off_since(*host, self.permits.heard_at(now, *host)).is_some();
+            let at = self.state.reached.get(host).filter(|_| case.choice.uses_leases || is_off);
             at.is_some_and(|at| now.since(*at) < HOLD + self.settings().lease)
         };
         let is_alive = |host: &NodeId| {
@@ -291,6 +295,8 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
             Some(Obstacle::Removed(self.permits.host_name(case.vm, host)))
         } else if !self.permits.can_take_over() {
             Some(Obstacle::NotReady(name(self.local.me)))
+        } else if !self.leases.has_lease(now, case.vm) {
+            Some(Obstacle::Unleased(name(self.local.me)))
         } else {
             let reached =
                 || self.silent(now).find(is_reached).map(|it| Obstacle::Reached(name(it)));

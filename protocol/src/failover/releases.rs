@@ -35,9 +35,9 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
 
 impl Failover<'_, &mut State> {
     pub(super) fn review_hindered(&mut self, now: Instant) {
-        // A holder that is cut off from the settings may depend on this host for a VM that has opted out.
+        // A holder that is cut off from the settings may depend on this host for a VM that needs no lease any more.
         let mut hindered = BTreeMap::from_iter(self.state.grantor.promised());
-        for case in self.cases().filter(|it| it.choice.uses_leases) {
+        for case in self.cases().filter(|it| self.settings().arbiter_of(it.vm).is_some()) {
             let owner = case.roles.owner;
             // The owner's promise is an obstacle too if it does not get to both grantors.
             let is_sent = self.is_promised(case.vm, owner) || !self.permits.is_up(now, owner);

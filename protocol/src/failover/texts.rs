@@ -51,6 +51,11 @@ impl fmt::Display for Obstacle {
                 f,
                 "{host} has no lease from the arbiter, and needs one to recover it; see `lifeboat status` there"
             ),
+            Self::Unleased(host) => write!(
+                f,
+                "{host} needs a lease of its own to recover it, and reaches neither the arbiter nor the other host \
+                 that grants one; restore its link to either"
+            ),
             Self::NoAgent(host) => write!(
                 f,
                 "no host of its site has a fence agent that could confirm that {host} is off; check the [[fence]] \

@@ -214,7 +214,8 @@ impl Arbiter {
             if is_held {
                 self.holds.insert(host, now + surely(HOLD));
             }
-            if (is_held || has_expired && has_new_claim) && self.sessions.remove(&host).is_some() {
+            let may_be_excused = is_held || has_new_claim && tenant.may_have_lapsed(now);
+            if may_be_excused && self.sessions.remove(&host).is_some() {
                 self.unstored.insert(host);
             }
             let is_promised =
@@ -263,5 +264,34 @@ impl Arbiter {
         }
         self.claims.insert(from, Claims { epochs });
         refused
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_operators_takeover_ends_the_session_of_a_host_whose_lease_has_just_lapsed() {
+        let at = |seconds| Instant::default() + Duration::from_secs(seconds);
+        let [owner, taker] = ["a1", "b1"].map(NodeId::of);
+        let list = List { bound: Duration::from_secs(50), ..List::default() };
+        let session = |arbiter: &mut Arbiter, now| match arbiter.renew(
+            now,
+            owner,
+            list.version,
+            Some(list.clone()),
+        ) {
+            Answer::Granted(grant) => grant.session,
+            answer => panic!("{answer:?}"),
+        };
+        let claims = Claims { epochs: [(VmId([0; 16]), 2)].into() };
+        for (silent_s, keeps_session) in [(3, true), (31, false), (60, false)] {
+            let mut arbiter = Arbiter::new(at(0), NodeId::of("arbiter"), BTreeMap::new(), 0);
+            let before = session(&mut arbiter, at(10));
+            let inquiry = Inquiry { claims: claims.clone(), ..Inquiry::default() };
+            arbiter.inquire(at(10 + silent_s), taker, &inquiry);
+            assert_eq!(session(&mut arbiter, at(100)) == before, keeps_session, "{silent_s} s");
+        }
     }
 }

@@ -32,6 +32,11 @@ impl Tenant {
         self.granted_at
     }
 
+    /// A watchdog's timeout is a third of a lease, so a lease lasts longer than half of the bound.
+    pub(super) fn may_have_lapsed(&self, now: Instant) -> bool {
+        now.since(self.granted_at) > self.list.bound / 2
+    }
+
     /// Whether no lease from this grantor can keep the holder busy any more.
     pub(crate) fn has_expired(&self, now: Instant) -> bool {
         now.since(self.granted_at) > surely(self.list.bound)

@@ -153,7 +153,7 @@ pub struct Holder {
     current: Promises,
     stored: Promises,
     memory: Memory,
-    /// `None` until a daemon has spoken. The promises then stay as they are.
+    /// `None` until a daemon has spoken. It then makes no new promise.
     wishes: Option<Wishes>,
     wished_at: Instant,
 }
@@ -280,7 +280,12 @@ impl Holder {
     /// `guests` as for [`Self::wish`].
     pub fn review(&mut self, now: Instant, watchdog: Option<Duration>, guests: &BTreeSet<VmId>) {
         self.note_lapses(now);
-        let Some(wishes) = &self.wishes else { return };
+        // A guard that was restarted may never hear from its daemon. A release must reach its guests all the same.
+        let unchanged = self.wishes.is_none().then(|| self.unchanged_wishes());
+        let is_in_use = !guests.is_empty() && watchdog == Some(self.timing().watchdog);
+        let Some(wishes) = self.wishes.as_ref().or(unchanged.as_ref().filter(|_| is_in_use)) else {
+            return;
+        };
         let timing = Timing { lease: wishes.lease, watchdog: watchdog.unwrap_or_default() };
         let (is_timed, next) = (timing == self.timing(), self.current.version.number + 1);
         if !is_timed && self.standing().next().is_none() {
@@ -306,6 +311,11 @@ impl Holder {
             withdrawn.extend(offered.difference(&wanted).map(|it| (*it, next)));
             (version.number, *offered) = (next, wanted);
         }
+    }
+
+    fn unchanged_wishes(&self) -> Wishes {
+        let promises = self.current.offered.iter().map(|it| (*it, Duration::MAX)).collect();
+        Wishes { lease: self.timing().lease, promises, ..Wishes::default() }
     }
 
     fn is_released(&self, promise: &Promise) -> bool {

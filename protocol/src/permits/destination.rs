@@ -352,8 +352,15 @@ impl Permits<'_, &mut State> {
             }
             return;
         }
+        self.state.wishes.remove(&vm);
+        self.close_unneeded_seat(vm, fx);
+    }
+
+    pub(super) fn close_unneeded_seat(&mut self, vm: VmId, fx: &mut Effects) {
+        let Some(stored) = self.stored(vm) else { return };
         // A recovery needs the seat of a copy that a migration has left, and `unfence` that of a displaced one.
         let is_needed = self.keeps_seat(vm)
+            || self.is_taking_over(vm)
             || stored.rules.record().is_newest(self.me())
             || stored.is_displaced
             || self
@@ -362,7 +369,6 @@ impl Permits<'_, &mut State> {
                 .get(&vm)
                 .is_some_and(|leg| leg.stage.is_incoming() && leg.stage != Stage::Void);
         let runs = self.runs(vm) && !self.is_ahead(vm);
-        self.state.wishes.remove(&vm);
         if !is_needed && self.act(vm, fx, |rules| rules.leave(runs)) {
             self.announce_departure(vm, fx);
         }

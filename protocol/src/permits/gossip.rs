@@ -155,6 +155,10 @@ impl Permits<'_, &mut super::State> {
             return;
         }
         self.act(vm, fx, |rules| rules.merge(from, &shared.record));
+        for (member, entry) in &shared.record.0 {
+            let known = self.state.incarnations.entry(member.host).or_default();
+            *known = entry.seat.0.max(*known);
+        }
         if self.notes(vm) != &shared.notes {
             let mut notes = self.notes(vm).clone();
             if notes.merge(&shared.notes) {

@@ -37,7 +37,8 @@ pub(super) struct Listed {
     pub(super) state: RunState,
     /// It was inactive or absent in the list before, and has not been reviewed since.
     has_started: bool,
-    /// Since when, and since which list, it is active without a permit and without an offer that explains this.
+    /// Since when it is active without a permit and without an offer that explains this. With the last list in which
+    /// it may only have been leaving.
     unpermitted: Option<(Instant, u64)>,
     /// The host that has committed this guest to a journal which this host has lost.
     pub(super) committed_by: Option<NodeId>,
@@ -257,13 +258,14 @@ impl Permits<'_, &mut State> {
         let is_offered = self.is(vm, |it| matches!(it.part(), Part::Offered { .. }));
         let (mut has_started, mut stays) = (false, false);
         if let Some(listed) = self.state.guests.all.get_mut(&vm) {
-            listed.unpermitted =
-                (is_unpermitted && !is_offered).then(|| listed.unpermitted.unwrap_or((now, lists)));
+            listed.unpermitted = match listed.unpermitted {
+                _ if !is_unpermitted || is_offered => None,
+                Some((since, _)) if now.since(since) < LEAVES_WITHIN => Some((since, lists)),
+                known => known.or(Some((now, lists))),
+            };
             has_started =
                 core::mem::take(&mut listed.has_started) && listed.state == RunState::Running;
-            stays = listed.unpermitted.is_some_and(|(since, list)| {
-                now.since(since) >= LEAVES_WITHIN && lists >= list + FRESH_AFTER_LISTS
-            });
+            stays = listed.unpermitted.is_some_and(|(_, list)| lists >= list + FRESH_AFTER_LISTS);
         }
         if is_permitted {
             self.check_permit(vm, fx);

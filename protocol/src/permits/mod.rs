@@ -113,6 +113,8 @@ pub(crate) struct State {
     /// The hosts that evidence excuses at the time of this review, for each takeover without an operator.
     excuses: BTreeMap<VmId, BTreeSet<NodeId>>,
     gossip: gossip::State,
+    /// The last daemon of each host that has asked for a seat.
+    incarnations: BTreeMap<NodeId, Incarnation>,
     /// The conflicts for which an alarm was raised.
     alarmed: BTreeSet<VmId>,
     /// `None` if a review is due.
@@ -245,9 +247,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.cluster.silent_since(host).max(reported_at.unwrap_or_default())
     }
 
-    /// That of the last daemon that was heard from a host.
-    pub(crate) fn incarnation(&self, host: NodeId) -> Option<crate::ids::Incarnation> {
-        self.cluster.newest_report(host).map(|it| it.incarnation)
+    /// That of the last daemon of a host that was heard, or that has left a trace in a record.
+    pub(crate) fn incarnation(&self, host: NodeId) -> Option<Incarnation> {
+        let recorded = self.state.incarnations.get(&host).copied();
+        self.cluster.newest_report(host).map(|it| it.incarnation).max(recorded)
     }
 
     pub(crate) fn is_up(&self, now: Instant, host: NodeId) -> bool {
@@ -314,12 +317,13 @@ impl Permits<'_, &mut State> {
         if is_due && self.is_ready() {
             let vms = self.own_vms();
             for &vm in &vms {
-                if !self.is_leased(now, vm) {
-                    self.review_unleased(now, vm, fx);
-                    continue;
+                let is_leased = self.is_leased(now, vm);
+                match is_leased {
+                    true => self.review(now, vm, fx),
+                    false => self.review_unleased(now, vm, fx),
                 }
-                self.review(now, vm, fx);
-                orders.extend(self.order(vm).map(|order| (vm, order)));
+                let may_follow = is_leased || !self.record(vm).is_newest(self.me());
+                orders.extend(self.order(vm).filter(|_| may_follow).map(|order| (vm, order)));
             }
             self.send_questions(now, fx);
             self.exchange_members(now, fx);
@@ -347,12 +351,18 @@ impl Permits<'_, &mut State> {
         self.advance_seat(now, vm, fx);
     }
 
-    /// Takes no action of the rules that makes this host busy or uses its permit.
+    /// Takes no action of the rules that makes this host busy or uses its permit. It still ends its part in a VM that
+    /// has gone on elsewhere, since its lease may never return.
     fn review_unleased(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
         self.review_suspension(now, vm, fx);
         self.advance_start(now, vm, fx);
         self.await_lease(now, vm, fx);
         self.update_note(vm, fx);
+        if !self.record(vm).is_newest(self.me()) && !self.is(vm, |it| it.is_busy(false)) {
+            self.forget_closed_migration(vm, fx);
+            self.follow_commit(now, vm, fx);
+            self.close_unneeded_seat(vm, fx);
+        }
     }
 
     /// Above all numbers that this host has used for the VM, even if its clock was set back.

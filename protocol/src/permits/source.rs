@@ -337,7 +337,7 @@ impl Permits<'_, &mut State> {
     }
 
     /// Repeats the commit until the destination has taken the VM, and then the closing of this host's seat.
-    fn follow_commit(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
+    pub(super) fn follow_commit(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
         let leg = self.state.legs.get(&vm).filter(|it| !it.stage.is_incoming()).copied();
         let committed = self.stored(vm).and_then(|it| it.rules.committed());
         if let Some((to, seat)) = committed.filter(|_| self.record(vm).is_newest(self.me())) {

@@ -237,10 +237,8 @@ impl World {
                 is_commit || theirs.newest() == one.view.newest(),
                 "its newest generations differ",
             )?;
-            let is_passive = matches!(
-                step.action,
-                Action::Merge(..) | Action::Agree(..) | Action::GiveUp | Action::DropPermit
-            );
+            let is_passive = matches!(step.action, Action::Merge(..) | Action::Agree(..))
+                || matches!(step.action, Action::GiveUp | Action::DropPermit | Action::Leave);
             need(!one.is_unaware || is_passive, "its lease has lapsed")?;
             let has_permit = one.permit || one.last_commit.is_some() || one.is_unaware;
             need(!step.has_permit || has_permit, "it has no permit")
@@ -530,7 +528,9 @@ impl World {
         let is_excused =
             |it: &Name| excused.contains(it) || self[*it].is_removed && !asked.contains(it);
         for other in Vec::from_iter(self.others(host).filter(is_excused)) {
-            if !self.has_lapsed(other) && self.is_in_use(other) {
+            if self.has_lapsed(other) {
+                self.note_excused_by_lapse(host, other);
+            } else if self.is_in_use(other) {
                 return self.note_false_excuse(host, "an excused host is busy");
             }
         }

@@ -40,18 +40,23 @@ pub(super) struct Watch {
     /// The last time at which its settings let failover act.
     active_at: Instant,
     has_promised: bool,
+    /// Whether an operator has confirmed that it will not run the VM, during a lapse that is not final.
+    pub(super) is_confirmed_off: bool,
     stage: String,
 }
 
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct History {
-    ran_at: Instant,
+    /// When the VM last ran on each host that still has its disks.
+    ran_at: [Instant; Name::ALL.len()],
     /// The last takeover that the arbiter has vouched for, while the arbiter has its state.
     pub(super) takeover: Option<(Member, Number)>,
 }
 
 impl History {
-    pub(super) fn forget_takeover_by(&mut self, host: Name) {
+    /// The host has lost its disks.
+    pub(super) fn forget_host(&mut self, host: Name) {
+        self.ran_at[host as usize] = Instant::default();
         self.takeover.take_if(|(it, _)| it.host == host.id());
     }
 }
@@ -103,7 +108,7 @@ impl World {
             (!is_served, &mut watch.unserved_at),
             (is_active, &mut watch.active_at),
             (awaits_copy, &mut watch.disk_at),
-            (runs, &mut leases.history.ran_at),
+            (runs, &mut leases.history.ran_at[host as usize]),
         ];
         times.into_iter().filter(|(is_due, _)| *is_due).for_each(|(_, at)| *at = now);
         let hindered_at = watch.failed_at.max(watch.unserved_at).max(watch.active_at);
@@ -176,6 +181,20 @@ impl World {
         true
     }
 
+    /// A takeover by `host` relies on the lapse of another.
+    pub(in super::super) fn note_excused_by_lapse(&mut self, host: Name, lapsed: Name) {
+        let is_open = self[lapsed].asks(|it| it.is_suspended(self.vm()));
+        self.at_mut(lapsed).watch.is_confirmed_off |= is_open && !self.is_unattended(host);
+    }
+
+    /// The host has kept its permit through a lapse. Only an unattended takeover waits until the arbiter prevents that.
+    pub(super) fn note_resumed(&mut self, host: Name) {
+        self.audit.mark(Mark::Resumed);
+        if std::mem::take(&mut self.at_mut(host).watch.is_confirmed_off) {
+            self.mislead("an excused host was only isolated");
+        }
+    }
+
     fn is_unattended(&self, host: Name) -> bool {
         self.has_leases()
             && self.at(host).watch.recovery.is_some()
@@ -216,8 +235,9 @@ impl World {
             self.leases_mut().history.takeover = own.map(|(member, number, _)| (member, number));
         }
         self.rules().vm.newest.clear();
-        let (ran_at, watch) = (self.leases().history.ran_at, &mut self.at_mut(host).watch);
-        watch.lost_at = Some(ran_at);
+        let ran_at = self.leases().history.ran_at.into_iter().max();
+        let watch = &mut self.at_mut(host).watch;
+        watch.lost_at = ran_at;
         watch.recovery.take().into_iter().for_each(|mark| self.audit.mark(mark));
     }
 

@@ -70,7 +70,7 @@ impl World {
             if lapses.get(&world.vm()) == Some(&*world.at(host).lapse)
                 && world[host].asks(|it| it.is_leased(now, world.vm()))
             {
-                world.audit.mark(Mark::Resumed);
+                world.note_resumed(host);
             }
         });
     }
@@ -89,6 +89,7 @@ impl World {
         if lapse != *self.at(host).lapse && !is_open {
             self.log(|_| format!("  {host:?} takes its lapse for a power cut"));
             *self.at_mut(host).lapse = lapse;
+            self.at_mut(host).watch.is_confirmed_off = false;
             if self.has_guest(host) {
                 self.rules().spec.linger(host);
             }
@@ -205,7 +206,9 @@ impl World {
     fn recover_unattended(&mut self, host: Name) -> Option<()> {
         let Stage::Ready(evidence) = self.stage(host)? else { return None };
         require(self[host].recovering.is_none() && self.may_boot_next(host))?;
-        let (now, from) = (self.clock(host), *self[host].owners().first()?);
+        let now = self.clock(host);
+        let views = self[host].daemon.as_ref()?.failover_views(now);
+        let from = Name::of(views.iter().find(|it| it.vm == self.vm())?.owner?);
         let mut order = RecoveryOrder::new(self.vm(), name_of(self.vm()), from.text());
         order.shares_disks = self.setup.shares_disks;
         // The call itself takes steps, which must be judged as those of an unattended recovery.

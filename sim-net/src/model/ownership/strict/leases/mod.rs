@@ -232,7 +232,7 @@ impl World {
             *one = Host::default();
             one.turn_to(vm);
             self.leases_mut().mail.retain(|it| it.host != host);
-            self.leases_mut().history.all_mut().for_each(|(_, it)| it.forget_takeover_by(host));
+            self.leases_mut().history.all_mut().for_each(|(_, it)| it.forget_host(host));
         }
     }
 }
