@@ -127,8 +127,11 @@ impl Node {
     pub fn recovered_from(&self, vm: VmId) -> Option<&str> {
         let view = self.owner_view(vm)?;
         let mut all = Vec::from_iter(self.recoveries().filter(|it| it.vm == vm));
-        let mut first =
-            all.pop().filter(|it| view.owners == [(it.to.clone(), Cause::Recovered)])?;
+        // `unfence` after a boot gives the same copy the next epoch.
+        let mut first = all.pop().filter(|it| {
+            view.owners == [(it.to.clone(), Cause::Recovered)]
+                || view.owners == [(it.to.clone(), Cause::Unfenced)] && view.epoch == it.epoch + 1
+        })?;
         while let Some(earlier) =
             all.pop_if(|it| it.to == first.from && it.epoch + 1 == first.epoch)
         {

@@ -55,6 +55,14 @@ pub(crate) fn unstarted(vm: &str, why: &str) -> String {
     ))
 }
 
+pub(crate) fn untaken(vm: &str, destination: &str) -> String {
+    Code::VmHeld.tag(format_args!(
+        "{vm} has migrated to {destination}, which has not taken it; see `lifeboat status` there, or, to start it here \
+         again, run `lifeboat unfence {}`",
+        shell::last_argument(vm)
+    ))
+}
+
 pub(crate) fn not_booted(vm: &str, source: &str) -> String {
     Code::ArrivedShutOff.tag(format_args!(
         "{vm} is taken over and stays shut off, because it had gone back to {source}, whose disks may be newer; \

@@ -281,6 +281,24 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         })
     }
 
+    /// Whether the source refuses this host's arrival, and the VM runs on from a takeover. The record alone cannot show
+    /// that, if the arrival has no seat or the takeover is older than it.
+    fn is_disowned(&self, vm: VmId) -> bool {
+        let (record, wish) = (self.record(vm), self.state.wishes.get(&vm));
+        let refused = wish.filter(|it| it.purpose.migration().is_some());
+        let Some((source, objection)) = refused.and_then(|it| Some((it.to, it.objection?))) else {
+            return false;
+        };
+        let is_unseated = self.stored(vm).is_some_and(|it| it.migration.is_none());
+        record.newest().any(|(it, generation)| {
+            generation.cause.is_some_and(Cause::is_forced)
+                && match it.host == source {
+                    true => objection == Objection::Holds,
+                    false => is_unseated && record.entry(it).has_taken_over,
+                }
+        })
+    }
+
     /// Whether the guest here is the paused copy of an incoming migration.
     pub(super) fn is_waiting_copy(&self, vm: VmId) -> bool {
         self.state.legs.get(&vm).is_some_and(|leg| leg.stage.is_incoming())
@@ -290,7 +308,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     /// Whether a paused copy waits for a commit, although the VM has gone on elsewhere.
     pub(super) fn has_void_guest(&self, vm: VmId) -> bool {
         self.is_waiting_copy(vm)
-            && self.is_overtaken(vm)
+            && (self.is_overtaken(vm) || self.is_disowned(vm))
             && !self.has_permit(vm)
             && !self.record(vm).is_newest(self.me())
     }
@@ -387,7 +405,11 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             let order = if is_listed { Order::AbandonArrival } else { Order::DiscardArrival };
             return (!self.is_active(vm)).then_some(order);
         }
-        if self.is_never_seated(vm, leg, stored) {
+        let is_disowned = matches!(leg.stage, Stage::Complete { .. })
+            && !self.is_active(vm)
+            && !record.is_newest(self.me())
+            && self.is_disowned(vm);
+        if is_disowned || self.is_never_seated(vm, leg, stored) {
             return Some(Order::AbandonArrival);
         }
         let has_no_source = stored.migration.is_some_and(|(_, source, _)| self.is_gone(vm, source));

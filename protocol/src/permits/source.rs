@@ -105,6 +105,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                 (self.runs(vm) || !self.is_in_own_site(from)).then_some(Objection::Holds)
             }
             Purpose::Incoming => (!self.is_active(vm)).then_some(Objection::NotYet),
+            // The migration is over for good.
+            Purpose::Migration(_) | Purpose::PostCopy(_) if leg.is_none() && self.runs(vm) => {
+                Some(Objection::Holds)
+            }
             Purpose::Migration(_) | Purpose::PostCopy(_) | Purpose::Return(_) => {
                 let is_wanted = leg
                     .is_some_and(|it| it.gives() && (it.peer, it.purpose()) == (from, purpose))

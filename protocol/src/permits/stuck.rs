@@ -3,7 +3,7 @@
 use alloc::{string::String, vec::Vec};
 use core::ops::Deref;
 
-use super::{Permits, State};
+use super::{Permits, State, migrations::Stage, rules::Part};
 use crate::{
     effects::Effects,
     ids::VmId,
@@ -25,7 +25,15 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let unstarted = self.state.facts.unstarted.iter();
         let unstarted = unstarted.filter(|(vm, _)| self.has_copy(**vm) && !self.is_active(**vm));
         let unstarted = unstarted.map(|(vm, why)| (*vm, texts::unstarted(&self.name(*vm), why)));
-        refusals.chain(paused).chain(unbooted).chain(unstarted).collect()
+        let untaken = self.state.legs.keys().filter_map(|vm| Some((*vm, self.untaken(*vm)?)));
+        refusals.chain(paused).chain(unbooted).chain(unstarted).chain(untaken).collect()
+    }
+
+    /// The VM has left, but this host has regained its permit, and the destination does not ask for it again.
+    fn untaken(&self, vm: VmId) -> Option<String> {
+        let leg = self.state.legs.get(&vm).filter(|it| it.stage == Stage::Gone)?;
+        self.is(vm, |it| it.has_permit() && it.part() == Part::None)
+            .then(|| texts::untaken(&self.name(vm), &self.host_name(vm, leg.peer)))
     }
 
     /// Its recovery has failed or was interrupted just before the boot.

@@ -255,7 +255,9 @@ impl Permits<'_, &mut State> {
         let name = |host| self.host_name(vm, host);
         // Before the source is gone, the disks here may be incomplete.
         if self.state.legs.get(&vm).is_some_and(|it| {
-            it.stage.is_incoming() && it.stage != Stage::Ready && !self.has_received(it.id)
+            it.stage.is_incoming()
+                && !matches!(it.stage, Stage::Ready | Stage::Declined)
+                && !self.has_received(it.id)
         }) {
             return Err(Refusal::Migrating(name(self.local.me)));
         }

@@ -47,6 +47,8 @@ const ATTEMPTS: u32 = 5;
 #[derive(Default)]
 struct Lost {
     plan: Option<Plan>,
+    /// How many plans in a row would not recover it.
+    refusals: u32,
     /// `None` unless a host is being fenced. An error says why no agent has confirmed.
     fencing: Option<Result<(), String>>,
     /// How often in a row its operation could not be started, and the last reason.
@@ -142,7 +144,10 @@ impl Watch {
             if let Plan::Here(data_age) = plan {
                 decider.intend_failover(vm, data_age).await;
             }
-            lock(&self.recovery.losses.0).entry(vm).or_default().plan = Some(plan);
+            let mut losses = lock(&self.recovery.losses.0);
+            let lost = losses.entry(vm).or_default();
+            lost.refusals = if matches!(plan, Plan::Refused(_)) { lost.refusals + 1 } else { 0 };
+            lost.plan = Some(plan);
         }
     }
 
@@ -263,7 +268,7 @@ impl Watch {
             let mut all =
                 vms.iter().map(|(_, it)| it).filter(|it| it.state == state && !it.report_only);
             let (first, more) = (all.next()?, all.count());
-            let more = if more > 0 { format!(" and {more} more VMs") } else { String::new() };
+            let more = if more > 0 { format!(" (and {more} more)") } else { String::new() };
             Some(first.problem.as_ref()?.about(format_args!("{}{more}", first.name)))
         };
         driver.show(Topic::Blocked, first(State::Blocked));

@@ -10,6 +10,7 @@ use lifeboat_protocol::{
     Node, NodeId, VmId,
     failover::{Obstacle, Stage},
     leases::OptIn,
+    ownership::Progress,
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +28,8 @@ use crate::{
 };
 
 const LISTED_WITHIN: Duration = Duration::from_secs(3);
-const NO_OWNER: &str = "no host has it; if it was deleted, run `lifeboat failover disable` for it";
+const NO_OWNER: &str =
+    "no host has it at the moment; only if it was deleted, run `lifeboat failover disable` for it";
 
 /// The response to [`Request::Failover`].
 #[derive(Serialize, Deserialize)]
@@ -43,11 +45,14 @@ fn unarmed(why: impl std::fmt::Display) -> (State, Option<Problem>) {
 fn describe(node: &Node, vm: VmId, choice: &OptIn) -> FailoverVm {
     let view = node.owner_view(vm);
     let host = view.as_ref().and_then(|it| Some(it.owners.first()?.0.clone()));
+    let is_being_defined =
+        matches!(node.recovery_progress(vm), Progress::Waiting | Progress::Define);
     let (state, problem) = match node.failover_settings().is_paused {
         true => (State::Paused, None),
+        false if host.is_none() && is_being_defined => (State::Recovering, None),
         false if host.is_none() => unarmed(NO_OWNER),
         false => unarmed(
-            "no reachable host could recover it; check its replica with `lifeboat replicas`",
+            "no reachable host could recover it; check the link to the host of its replica, and `lifeboat replicas`",
         ),
     };
     FailoverVm {
@@ -78,6 +83,10 @@ fn state(vm: &FailoverVm, stage: Stage, lost: Option<&Lost>) -> (State, Option<P
         Stage::Watching(Some(why)) => unarmed(why),
         Stage::Watching(None) if vm.report_only => (State::Reporting, None),
         Stage::Watching(None) => (State::Armed, None),
+        // The first plan can fail because a further host is lost, and still counts as reachable.
+        _ if let Some(why) = refusal.filter(|_| lost.is_some_and(|it| it.refusals < 2)) => {
+            works(Some(why.to_owned()))
+        }
         _ if let Some(why) = refusal => waits(&why),
         // A single failure may only mean that another host was faster.
         _ if let Some((2.., why)) = lost.and_then(|it| it.unstarted.as_ref()) => waits(why),

@@ -530,7 +530,9 @@ impl World {
         for other in Vec::from_iter(self.others(host).filter(is_excused)) {
             if self.has_lapsed(other) {
                 self.note_excused_by_lapse(host, other);
-            } else if self.is_in_use(other) {
+            } else if self.is_in_use(other)
+                || self.is_left_behind(other) && self[other].recovering.is_some()
+            {
                 return self.note_false_excuse(host, "an excused host is busy");
             }
         }
