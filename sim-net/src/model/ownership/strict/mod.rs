@@ -272,6 +272,11 @@ impl World {
     pub(super) fn check_strict_start(&mut self, host: Name) {
         self.rules().vm.is_owed_start = false;
         let other = self.others(host).find(|other| self[*other].runs());
+        if other.is_some_and(|it| self.is_left_behind(it) && self.is_left_behind(host)) {
+            self.mislead(
+                "the released rules let a takeover overlook a host that has just returned",
+            );
+        }
         let is_outdated =
             self.strict.as_ref().is_some_and(|it| !it.vm.newest.is_subset(&self[host].disk));
         match other {

@@ -109,6 +109,10 @@ impl World {
         {
             self.rules().vm.newest.clear();
             self.rules().spec.last = Some(host);
+            // A host that has lost power in an earlier takeover must not count as the last one after its boot.
+            for other in self.others(host) {
+                self[other].strict.is_ordered &= self[other].has_power;
+            }
             self.audit.mark(Mark::TakenUnconverted);
         }
     }

@@ -63,6 +63,17 @@ fn a_vm_that_was_never_moved_starts_without_a_peer() {
     world.expect_at(&[A1]);
 }
 
+#[test]
+fn a_recovered_vm_that_is_unfenced_after_a_boot_still_has_a_home_to_return_to() {
+    let mut world = world(1, false, Options::default());
+    world.play(&[Shared(Round), Shared(PowerCut(A1)), Shared(Settle), Recover(B1), Shared(Settle)]);
+    world.play(&[Shared(PowerCut(B1)), Shared(Boot(B1)), Shared(Settle)]);
+    world.expect_at(&[]);
+    world.play(&[Unfence(B1), Shared(Settle)]);
+    world.expect_at(&[B1]);
+    assert!(world[B1].asks(|node| node.recovered_from(world.vm()) == Some("a1")));
+}
+
 /// The VM is held after a boot. Its hold ends, and its host refuses to start it.
 fn world_with_a_failed_start() -> World {
     let mut world = world(1, false, Options::default());
