@@ -372,7 +372,8 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
         1202096, 1320291, 3495092, 3686389,
     ];
     let stops_after_failed_switchovers = [221234];
-    let arrivals_beside_takeovers = [764697, 766295, 774777, 785809, 790904, 815750, 857453];
+    let arrivals_beside_takeovers =
+        [764697, 766295, 774777, 785809, 790904, 815750, 857453, 865480];
     let conversions_before_power_cuts = [470396, 496048, 527243];
     let stuck_migrations =
         [460356, 460370, 475824, 482061, 491661, 495927, 505609, 512506, 542968, 544057, 548037];
@@ -418,11 +419,11 @@ fn lease_walks_hold_and_reach_every_kind_of_failover() {
     let mut marks = std::collections::BTreeSet::new();
     let new_arbiters_that_are_down = [640666, 641962];
     let starts_that_a_stalled_guard_refuses = [642411, 660815];
-    let migrations_of_hosts_without_a_lease = [689391, 713251, 722971, 911600, 913845];
+    let migrations_of_hosts_without_a_lease = [689391, 713251, 722971, 911600, 913845, 1017830];
     let promises_that_outlive_their_daemon = [700054, 751465];
     let armed_but_not_recovered = [713004, 757865, 778853, 924329];
     let found = [
-        &[5587, 8074, 16093, 321425, 349111, 392268, 682575, 699554, 723489, 901314][..],
+        &[5587, 8074, 16093, 321425, 349111, 392268, 682575, 699554, 723489, 901314, 1016666][..],
         &armed_but_not_recovered,
         &migrations_of_hosts_without_a_lease,
         &promises_that_outlive_their_daemon,

@@ -63,6 +63,14 @@ pub(crate) fn untaken(vm: &str, destination: &str) -> String {
     ))
 }
 
+pub(crate) fn conflict_without_lease(vm: &str) -> String {
+    Code::VmHeld.tag(format_args!(
+        "{vm} cannot be kept here, because this host has no lease for it; restore the link to the arbiter, or power off \
+         its other host and every host that could fail it over, and run `lifeboat unfence {}`",
+        shell::last_argument(vm)
+    ))
+}
+
 pub(crate) fn not_booted(vm: &str, source: &str) -> String {
     Code::ArrivedShutOff.tag(format_args!(
         "{vm} is taken over and stays shut off, because it had gone back to {source}, whose disks may be newer; \

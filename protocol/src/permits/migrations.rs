@@ -390,7 +390,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                 _ if self.is_active(vm) => false,
                 Stage::Void => has_gone_on || self.listed(vm).is_none(),
                 // The list may lack a guest that has just arrived, and this host's record its source.
-                Stage::Complete { .. } => has_gone_on && !leg.is_live,
+                // A restarted daemon can take an older definition for the complete copy.
+                Stage::Complete { .. } => {
+                    (has_gone_on || is_refused && leg.is_restored) && !leg.is_live
+                }
                 // Its commit is older than the conversion, and so than any takeover since.
                 Stage::Ready if record.newest().any(|(it, _)| record.entry(it).has_taken_over) => {
                     has_gone_on

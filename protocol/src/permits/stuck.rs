@@ -26,7 +26,15 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let unstarted = unstarted.filter(|(vm, _)| self.has_copy(**vm) && !self.is_active(**vm));
         let unstarted = unstarted.map(|(vm, why)| (*vm, texts::unstarted(&self.name(*vm), why)));
         let untaken = self.state.legs.keys().filter_map(|vm| Some((*vm, self.untaken(*vm)?)));
-        refusals.chain(paused).chain(unbooted).chain(unstarted).chain(untaken).collect()
+        let unleased = self.state.alarmed.iter().filter(|vm| self.cannot_resolve(now, **vm));
+        let unleased = unleased.map(|vm| (*vm, texts::conflict_without_lease(&self.name(*vm))));
+        let all = refusals.chain(paused).chain(unbooted).chain(unstarted);
+        all.chain(untaken).chain(unleased).collect()
+    }
+
+    /// Unlike `unfence`, `resolve` does not free a host from its promises.
+    fn cannot_resolve(&self, now: Instant, vm: VmId) -> bool {
+        self.is_newest_here(vm) && !self.is_active(vm) && !self.leases.has_lease(now, vm)
     }
 
     /// The VM has left, but this host has regained its permit, and the destination does not ask for it again.

@@ -185,7 +185,9 @@ impl World {
         }
         match fence {
             Some(Fence::Conflict(_)) if one.runs() || is_down => {
-                commands.push(Command::Resolve(host))
+                commands.push(Command::Resolve(host));
+                let lacks_lease = self.named_on(host).contains(&Advice::Unfence);
+                commands.extend(lacks_lease.then_some(Command::Unfence(host)));
             }
             _ if !is_down => {}
             None if one.view().is_some_and(|it| it.awaits_boot_from.is_some()) => {

@@ -133,10 +133,8 @@ impl World {
             Left::Link(..) | Left::Arbiter => false,
         };
         // A promise can name an arbiter that was replaced and is gone, which is a second fault.
-        if self
-            .names()
-            .any(|it| is_in_doubt(it) || !self.can_withdraw(it) && self[it].owners() == [it])
-        {
+        let needs_lease = |it: Name| self[it].owners() == [it] || self.migration_peer(it).is_some();
+        if self.names().any(|it| is_in_doubt(it) || !self.can_withdraw(it) && needs_lease(it)) {
             return;
         }
         let mut healed = self.clone();
