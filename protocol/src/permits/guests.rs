@@ -164,8 +164,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         // A disk that loses only its last writes leaves the member as it was.
         let is_own_unknown =
             self.is(vm, |it| it.part() == Part::None && !it.has_accepted(it.own().seat));
-        let is_lost = |it: &Member| it.host == me.host && (*it != me || is_own_unknown);
-        let lost = record.seated().filter(is_lost).last()?;
+        let former = record.seated().filter(|it| it.host == me.host && *it != me).last();
+        let lost = former.or(record.seated().find(|it| *it == me && is_own_unknown))?;
         let is_here = record.newest().any(|(it, its)| it.host == me.host && its.cause.is_some());
         (!is_here).then(|| (lost, record.entry(lost)))
     }

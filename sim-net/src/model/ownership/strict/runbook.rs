@@ -186,8 +186,12 @@ impl World {
         match fence {
             Some(Fence::Conflict(_)) if one.runs() || is_down => {
                 commands.push(Command::Resolve(host));
-                let lacks_lease = self.named_on(host).contains(&Advice::Unfence);
-                commands.extend(lacks_lease.then_some(Command::Unfence(host)));
+                // Without a lease, the message advises to power the other host off.
+                if self.named_on(host).contains(&Advice::Unfence) {
+                    let others = one.owners().into_iter().filter(|it| *it != host);
+                    commands.push(Command::Unfence(host));
+                    commands.extend(others.map(|it| Command::Shared(Action::PowerCut(it))));
+                }
             }
             _ if !is_down => {}
             None if one.view().is_some_and(|it| it.awaits_boot_from.is_some()) => {
