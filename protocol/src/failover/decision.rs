@@ -24,9 +24,7 @@ pub struct View {
     pub owner: Option<NodeId>,
     /// The hosts that could recover it.
     pub takers: BTreeSet<NodeId>,
-    /// Those of them that its plan may choose.
-    pub targets: BTreeSet<NodeId>,
-    /// `None` unless this host is one of the takers.
+    /// `None` unless this host is one of those.
     pub stage: Option<Stage>,
     /// The hosts that its plan must take for lost, besides those that are unreachable.
     pub assumed_lost: BTreeSet<NodeId>,
@@ -127,20 +125,7 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
             Some(_) => false,
             None => !takers.is_empty() && takers.iter().all(|it| self.is_lost(now, *it)),
         };
-        let targets = self.targets(now, vm, &takers);
-        View { vm, owner, takers, targets, stage, assumed_lost, awaits_host }
-    }
-
-    /// A taker that lacks the promise of a lost host would wait for an operator, so it leaves the VM to the others.
-    fn targets(&self, now: Instant, vm: VmId, takers: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-        let Some(arbiter) = self.settings().arbiter_of(vm).filter(|_| takers.len() > 1) else {
-            return takers.clone();
-        };
-        let promised = |host| self.state.finding(arbiter, host)?.0.promised.as_ref();
-        let lists = Vec::from_iter(self.silent(now).filter_map(promised));
-        let is_able = |taker: &NodeId| lists.iter().all(|it| it.contains(&(vm, *taker)));
-        let able = BTreeSet::from_iter(takers.iter().copied().filter(is_able));
-        if able.is_empty() { takers.clone() } else { able }
+        View { vm, owner, takers, stage, assumed_lost, awaits_host }
     }
 
     /// Leases cover the loss of a site, unless this host is a part of it.

@@ -213,8 +213,10 @@ fn too_old_data_waits_for_an_operator() {
 fn data_that_is_older_than_the_takers_boot_is_too_old() {
     let mut world = world(SHORT);
     world.give(&[lasting(NoRounds)], 70);
-    world.give(&[LoseSite(B), BootSite(B)], 10);
-    assert!(matches!(world.stage(B1), Some(Stage::Watching(Some(Obstacle::DataTooOld(_))))));
+    // The other hosts repeat their promises to it only once in two leases.
+    world.give(&[LoseSite(B), BootSite(B)], 15);
+    let stage = world.stage(B1);
+    assert!(matches!(stage, Some(Stage::Watching(Some(Obstacle::DataTooOld(_))))), "{stage:?}");
     world.give(&[LoseSite(A)], 20);
     world.expect(&[]);
 }
