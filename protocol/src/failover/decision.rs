@@ -24,7 +24,9 @@ pub struct View {
     pub owner: Option<NodeId>,
     /// The hosts that could recover it.
     pub takers: BTreeSet<NodeId>,
-    /// `None` unless this host is one of those.
+    /// Those of them that its plan may choose.
+    pub targets: BTreeSet<NodeId>,
+    /// `None` unless this host is one of the takers.
     pub stage: Option<Stage>,
     /// The hosts that its plan must take for lost, besides those that are unreachable.
     pub assumed_lost: BTreeSet<NodeId>,
@@ -125,7 +127,24 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
             Some(_) => false,
             None => !takers.is_empty() && takers.iter().all(|it| self.is_lost(now, *it)),
         };
-        View { vm, owner, takers, stage, assumed_lost, awaits_host }
+        let targets = self.targets(now, vm, &takers);
+        View { vm, owner, takers, targets, stage, assumed_lost, awaits_host }
+    }
+
+    /// A taker that lacks the promise of a lost host would wait for an operator, so it leaves the VM to the others.
+    fn targets(&self, now: Instant, vm: VmId, takers: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let Some(arbiter) = self.settings().arbiter_of(vm).filter(|_| takers.len() > 1) else {
+            return takers.clone();
+        };
+        let promised = |host| self.state.finding(arbiter, host)?.0.promised.as_ref();
+        let lists = Vec::from_iter(self.silent(now).filter_map(promised));
+        let is_able = |taker: &NodeId| lists.iter().all(|it| it.contains(&(vm, *taker)));
+        // A migration's copy is newer than any replica, so it is worth the wait.
+        let is_target = |it: &NodeId| is_able(it) || self.permits.has_copy_on(vm, *it);
+        match takers.iter().any(is_able) {
+            true => takers.iter().copied().filter(is_target).collect(),
+            false => takers.clone(),
+        }
     }
 
     /// Leases cover the loss of a site, unless this host is a part of it.

@@ -78,6 +78,9 @@ pub struct HostFinding {
     pub(crate) is_held: bool,
     /// The asker's VMs for which it has made no promise.
     pub(crate) lacks: BTreeSet<VmId>,
+    /// If its leases may have lapsed: the asker's VMs, each with every host to which it has made a promise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) promised: Option<BTreeSet<(VmId, NodeId)>>,
 }
 
 /// What is durable of one host.
@@ -222,7 +225,10 @@ impl Arbiter {
                 |vm: &VmId| tenant.has(&Promise { vm: *vm, taker: from, arbiter: self.me });
             let lacks = inquiry.vms.iter().copied().filter(|vm| !is_promised(vm)).collect();
             let silence = now.since(tenant.granted_at());
-            hosts.insert(host, HostFinding { silence, has_expired, is_held, lacks });
+            let asked = tenant.promises().filter(|it| inquiry.vms.contains(&it.vm));
+            let promised =
+                tenant.may_have_lapsed(now).then(|| asked.map(|it| (it.vm, it.taker)).collect());
+            hosts.insert(host, HostFinding { silence, has_expired, is_held, lacks, promised });
         }
         Some(Finding {
             number: inquiry.number,

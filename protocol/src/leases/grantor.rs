@@ -24,6 +24,10 @@ impl Tenant {
         self.list.promises.contains(promise)
     }
 
+    pub(super) fn promises(&self) -> impl Iterator<Item = &Promise> {
+        self.list.promises.iter()
+    }
+
     pub(super) fn version(&self) -> Version {
         self.list.version
     }
@@ -65,7 +69,7 @@ impl Grantor {
 
     /// The VMs for which a holder depends on a lease from this one, each with that holder.
     pub(crate) fn promised(&self) -> impl Iterator<Item = (VmId, NodeId)> {
-        self.tenants().flat_map(|(host, it)| it.list.promises.iter().map(move |it| (it.vm, host)))
+        self.tenants().flat_map(|(host, it)| it.promises().map(move |it| (it.vm, host)))
     }
 
     pub(super) fn forget(&mut self, host: NodeId) {

@@ -90,6 +90,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let (record, notes) = (self.record(vm), self.notes(vm));
         let mut owners = record.newest().filter(|(_, it)| it.cause.is_some()).map(|(it, _)| it);
         let owner = owners.next().filter(|_| owners.next().is_none())?;
+        // An admitted guest that may have run is a conflict too, which no takeover could pass.
+        if self.owners(vm).any(|(it, _)| it != owner) {
+            return None;
+        }
         let could_take = |it: &Member| {
             let is_standby = notes.of(*it).is_some_and(|note| note.is_standby);
             it.host != owner.host
@@ -102,6 +106,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             epoch: record.epoch(),
             removed: record.seated().map(|it| it.host).find(|it| !self.is_member(*it)),
         })
+    }
+
+    pub(crate) fn has_copy_on(&self, vm: VmId, host: NodeId) -> bool {
+        self.notes(vm).0.get(&host).is_some_and(|it| it.has_copy)
     }
 
     /// The epoch of this host's last generation, if it has ever taken the VM over.

@@ -41,7 +41,7 @@ pub(super) async fn make(
 
 pub(super) fn takers(seen: &Snapshot, views: &[&View]) -> Takers {
     let names = |it: &View| {
-        let hosts = seen.hosts.iter().filter(|host| it.takers.contains(&host.id));
+        let hosts = seen.hosts.iter().filter(|host| it.targets.contains(&host.id));
         hosts.map(|host| host.name.clone()).collect()
     };
     views.iter().map(|it| (convert::hypervisor_id(it.vm), names(it))).collect()
