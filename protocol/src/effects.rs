@@ -46,6 +46,8 @@ pub(crate) enum Event {
     },
     /// The ownership records have a new recovery.
     Recovered,
+    /// An operator has taken over a VM that does not run.
+    TakenOverShutOff(VmId),
     /// A migration from this host is complete.
     Completed(EvacuationId, Outcome),
     /// What it saved.

@@ -377,7 +377,10 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
     let conversions_before_power_cuts = [470396, 496048, 527243];
     let stuck_migrations =
         [460356, 460370, 475824, 482061, 491661, 495927, 505609, 512506, 542968, 544057, 548037];
-    let vms_left_off = [461888, 463801, 470134, 488544];
+    let vms_left_off = [461888, 463801, 470134, 488544, 900187, 901295, 928504];
+    let migrations_beside_conflicts = [901445, 911628, 925972];
+    let forgotten_migrations = [906885];
+    let changes_before_a_record = [926926, 929632];
     let evictions_beside_requests = [600403, 606805];
     let found = [
         &overtaken_migrations[..],
@@ -390,6 +393,9 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
         &arrivals_beside_takeovers,
         &stuck_migrations,
         &vms_left_off,
+        &migrations_beside_conflicts,
+        &forgotten_migrations,
+        &changes_before_a_record,
         &evictions_beside_requests,
     ];
     // The fixed seeds have the walks up to 300.
@@ -415,6 +421,23 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
 }
 
 #[test]
+fn close_walks_hold_and_reach_their_end() {
+    let forgotten_migrations = [941738, 951330];
+    let lost_copies_of_unreachable_hosts = [952990, 958431, 961184];
+    let refused_takeovers = [944250, 947244, 955069];
+    let found = [&forgotten_migrations[..], &lost_copies_of_unreachable_hosts, &refused_takeovers];
+    let armed_but_not_recovered = [1100411, 1101611];
+    let needless_leases = [1103029, 1107143];
+    let recoveries_without_a_lease = [1104013, 1104253];
+    let leased = [armed_but_not_recovered, needless_leases, recoveries_without_a_lease];
+    let plain = found.concat().into_iter().map(|it| (it, ownership::close_walk(it, false)));
+    let leased = leased.concat().into_iter().map(|it| (it, ownership::close_lease_walk(it, false)));
+    for (seed, walk) in plain.chain(leased) {
+        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
+    }
+}
+
+#[test]
 fn lease_walks_hold_and_reach_every_kind_of_failover() {
     let mut marks = std::collections::BTreeSet::new();
     let new_arbiters_that_are_down = [640666, 641962];
@@ -422,7 +445,7 @@ fn lease_walks_hold_and_reach_every_kind_of_failover() {
     let migrations_of_hosts_without_a_lease = [689391, 713251, 722971, 911600, 913845, 1017830];
     let conflicts_without_a_lease = [1016666, 1046489];
     let promises_that_outlive_their_daemon = [700054, 751465];
-    let armed_but_not_recovered = [713004, 757865, 778853];
+    let armed_but_not_recovered = [713004, 757865, 778853, 924329];
     let found = [
         &[5587, 8074, 16093, 321425, 349111, 392268, 682575, 699554, 723489, 901314][..],
         &armed_but_not_recovered,

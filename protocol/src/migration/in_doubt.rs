@@ -177,6 +177,10 @@ impl Migrations<'_, &mut State> {
                 _ if needs_takeover && arrival.is_declined && arrival.restored => {
                     self.obey(now, vm, Order::AbandonArrival, fx)
                 }
+                // Nothing is left to take over.
+                _ if needs_takeover && arrival.lost && self.permits.is_undefined(vm) => {
+                    self.obey(now, vm, Order::AbandonArrival, fx)
+                }
                 None if needs_takeover => {}
                 None => arrival.source_declared_dead(now, fx),
                 // A living source would revoke this commit.

@@ -160,8 +160,8 @@ impl Migrations<'_, &mut State> {
         }
     }
 
-    /// Remembers that a VM stopped here before it had left, or may have.
-    pub(super) fn note_stopped(&mut self, vm: VmId, fx: &mut Effects) {
+    /// Remembers that a VM is off here, although it should run.
+    pub(crate) fn note_stopped(&mut self, vm: VmId, fx: &mut Effects) {
         self.state.stopped.insert(vm, false);
         fx.persist(&Key::Ended(vm), &Value::Ended);
     }

@@ -6,6 +6,7 @@
 pub(crate) mod checks;
 pub(crate) mod claims;
 pub(crate) mod commit;
+mod forgotten;
 pub(crate) mod in_doubt;
 pub(crate) mod local_vms;
 pub(crate) mod messages;
@@ -72,6 +73,7 @@ pub(crate) struct State {
     departures: Departures,
     arrivals: Arrivals,
     in_doubt: InDoubt,
+    forgotten: forgotten::Forgotten,
     claims: Map<VmId, Claims>,
     retries: Map<VmId, Retry>,
     eligibility: Eligibility,
@@ -340,6 +342,7 @@ impl Migrations<'_, &mut State> {
         self.state.arrivals.settled.tick(now, fx);
         self.tick_restarts(now, fx);
         self.tick_returns(now, fx);
+        self.tick_forgotten(now);
     }
 
     pub(crate) fn settle_arrivals(&mut self, now: Instant, fx: &mut Effects) {

@@ -171,6 +171,10 @@ impl Migrations<'_, &mut State> {
                 }
                 false
             }
+            (Order::WithholdArrival, Some(one)) => {
+                one.source_withholds(fx);
+                false
+            }
             // Its files may have writes that no other copy has.
             (Order::DiscardArrival, Some(one))
                 if one.committed || matches!(one.phase, Phase::Complete { .. }) =>

@@ -43,6 +43,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             is_ahead,
             is_restored: false,
             is_committed: false,
+            is_forgotten: self.state.forgotten.has(one.id),
             is_only_definition: one.vm.is_only_definition(),
         })
     }
@@ -69,6 +70,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             is_ahead: false,
             is_restored: one.restored,
             is_committed: one.committed,
+            is_forgotten: self.state.forgotten.has(one.id),
             is_only_definition: one.vm.is_only_definition(),
         }
     }

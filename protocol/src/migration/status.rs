@@ -120,7 +120,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         }
     }
 
-    /// The VMs that a migration has left off, and that may start here.
+    /// The VMs that a migration or a takeover has left off, and that may start here.
     pub(crate) fn left_off(&self, now: Instant) -> impl Iterator<Item = (VmId, String)> {
         let is_idle = |vm: &VmId| self.state.departures.get(*vm).is_none();
         let vms = self.state.stopped.keys().copied().filter(is_idle);
@@ -128,7 +128,12 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         vms.filter(move |it| it.state == RunState::ShutOff && self.may_start(now, it.id)).map(
             |it| {
                 let argument = crate::shell::last_argument(&it.name);
-                (it.id, Transfer::LeftOff { name: &it.name, argument: &argument }.text())
+                let (name, argument) = (&it.name, &argument);
+                let text = match self.permits.has_taken_over(it.id) {
+                    true => Transfer::TakenOverOff { name, argument }.text(),
+                    false => Transfer::LeftOff { name, argument }.text(),
+                };
+                (it.id, text)
             },
         )
     }
@@ -173,13 +178,12 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     pub(crate) fn incoming_problems(&self, now: Instant, arrival: &Arrival) -> Vec<String> {
         let source = self.local.directory.name(arrival.id.source);
         let is_cut_off = !self.cluster.membership().is_up(now, arrival.id.source);
-        if arrival.lost
-            && is_cut_off
-            && !self.permits.has_taken(arrival.id.vm)
-            && self.host.vms().contains_key(&arrival.id.vm)
-        {
-            let me = self.local.directory.name(self.local.me);
-            return alloc::vec![Handover::StoppedWithoutPermit { source: &source, me: &me }.text()];
+        if arrival.lost && is_cut_off && !self.permits.has_taken(arrival.id.vm) {
+            let (source, me) = (&source, &self.local.directory.name(self.local.me));
+            return alloc::vec![match self.host.vms().contains_key(&arrival.id.vm) {
+                true => Handover::StoppedWithoutPermit { source, me }.text(),
+                false => Handover::MissingWithoutSource { source, me }.text(),
+            }];
         } else if arrival.lost {
             return alloc::vec![Handover::CopyLostHere { source: &source }.text()];
         }

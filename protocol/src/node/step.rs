@@ -168,6 +168,7 @@ impl Node {
                     self.ownership_mut().arrived(now, id, name, is_forced, fx);
                 }
                 Event::Recovered => self.index_recoveries(),
+                Event::TakenOverShutOff(vm) => self.migration_mut().note_stopped(vm, fx),
                 Event::Completed(evacuation, outcome) => {
                     self.requests.completed(evacuation, outcome)
                 }

@@ -31,6 +31,8 @@ pub(crate) enum Order {
     DiscardArrival,
     /// Resume the complete copy.
     CommitArrival,
+    /// Keep the copy from starting, until an operator removes it.
+    WithholdArrival,
 }
 
 /// Whom to ask about one VM, and what they must answer. A driver stores it for the next boot.

@@ -58,8 +58,19 @@ pub(crate) fn unstarted(vm: &str, why: &str) -> String {
 pub(crate) fn untaken(vm: &str, destination: &str) -> String {
     Code::VmHeld.tag(format_args!(
         "{vm} has migrated to {destination}, which has not taken it; see `lifeboat status` there, or, to start it here \
-         again, run `lifeboat unfence {}`",
+         again and discard a paused copy there, run `lifeboat unfence {}`",
         shell::last_argument(vm)
+    ))
+}
+
+/// `is_stale`: the copy is paused, and the guest may have run on since.
+pub(crate) fn forgotten_copy(vm: &str, source: &str, is_stale: bool) -> String {
+    let argument = shell::last_argument(vm);
+    let first =
+        if is_stale { format!("`virsh destroy {argument}`, and then ") } else { String::new() };
+    Code::VmHeld.tag(format_args!(
+        "{vm} has come from {source}, which has no record of that migration; if it runs nowhere else, run \
+         {first}`lifeboat unfence {argument}`"
     ))
 }
 
@@ -84,6 +95,14 @@ pub(crate) fn paused_copy(vm: &str) -> String {
     Code::CommitWithheld.tag(format_args!(
         "{vm} is paused here by a migration that has ended, and may not resume; run `virsh destroy {argument}`, and \
          see `lifeboat owners` for the host that may start it"
+    ))
+}
+
+pub(crate) fn paused_unexplained(vm: &str) -> String {
+    let argument = shell::last_argument(vm);
+    Code::VmHeld.tag(format_args!(
+        "{vm} is paused, perhaps by a migration whose record was lost; unless an administrator has paused it, run \
+         `virsh resume {argument}`, or, if it may have run on another host since, `virsh destroy {argument}` and start it"
     ))
 }
 

@@ -63,10 +63,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             return Some(start);
         }
         let leg = self.state.legs.get(&vm).filter(|_| !self.is_overtaken(vm))?;
-        let record = self.record(vm);
         // After a boot, the host that had taken the VM asks for its permit as any owner does.
-        let has_taken =
-            record.newest().any(|(it, generation)| it == self.me() && generation.cause.is_some());
+        let has_taken = self.is_owner(vm);
         let takes = matches!(
             leg.stage,
             Stage::Receiving | Stage::Complete { .. } | Stage::Ready | Stage::Returning

@@ -8,6 +8,7 @@ use core::{ops::Deref, time::Duration};
 
 use super::{
     Permits, State,
+    frame::Purpose,
     migrations::Stage,
     record::{Entry, Fate, Member, Number},
     rules::{Part, Rules},
@@ -46,6 +47,8 @@ pub(super) struct Listed {
     is_resting: bool,
     /// Whether the hypervisor has said, since it lost its permit, that it is paused and no migration reads from it.
     pub(super) is_stranded: bool,
+    /// Whether it was found paused without a generation or a migration, so that nobody knows what has paused it.
+    pub(super) is_paused_unexplained: bool,
 }
 
 impl Listed {
@@ -92,6 +95,8 @@ impl State {
             let committed_by = old.as_ref().and_then(|it| it.committed_by).filter(|_| is_active);
             let is_resting = old.as_ref().is_some_and(|it| it.is_resting);
             let is_stranded = old.as_ref().is_some_and(|it| it.is_stranded && it.state == vm.state);
+            let is_paused_unexplained =
+                old.as_ref().is_some_and(|it| it.is_paused_unexplained && it.state == vm.state);
             let unpermitted = old.and_then(|it| it.unpermitted).filter(|_| is_active);
             let has_started = lists > 0 && was_inactive && is_active && self.is_enabled();
             (
@@ -104,6 +109,7 @@ impl State {
                     committed_by,
                     is_resting,
                     is_stranded,
+                    is_paused_unexplained,
                 },
             )
         });
@@ -256,8 +262,16 @@ impl Permits<'_, &mut State> {
             && !self.is_ahead(vm)
             && self.record(vm).has_generation();
         let is_offered = self.is(vm, |it| matches!(it.part(), Part::Offered { .. }));
+        let is_unexpected = (self.record(vm).has_generation() || self.is_exposed(vm))
+            && !self.is_owner(vm)
+            && !self.state.legs.contains_key(&vm)
+            && self
+                .stored(vm)
+                .and_then(|it| it.handover)
+                .is_none_or(|it| it.purpose != Purpose::Incoming);
         let (mut has_started, mut stays) = (false, false);
         if let Some(listed) = self.state.guests.all.get_mut(&vm) {
+            listed.is_paused_unexplained |= is_unexpected && listed.state == RunState::Paused;
             listed.unpermitted = match listed.unpermitted {
                 _ if !is_unpermitted || is_offered => None,
                 Some((since, _)) if now.since(since) < LEAVES_WITHIN => Some((since, lists)),

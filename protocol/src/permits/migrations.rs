@@ -36,6 +36,8 @@ pub(crate) struct Leg {
     pub(crate) is_restored: bool,
     /// Whether it is an arrival that has its commit.
     pub(crate) is_committed: bool,
+    /// Whether the other end is reachable, and has no record of it.
+    pub(crate) is_forgotten: bool,
     /// Whether the VM is shut off on shared storage, so that only its definition travels.
     pub(crate) is_only_definition: bool,
 }
@@ -247,6 +249,11 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.is_starting(vm) || self.is(vm, |it| matches!(it.part(), Part::Reserved { .. }))
     }
 
+    /// Whether this host has a newest generation, and more than an admitted guest.
+    pub(super) fn is_owner(&self, vm: VmId) -> bool {
+        self.record(vm).newest().any(|(it, its)| it == self.me() && its.cause.is_some())
+    }
+
     pub(crate) fn is_newest_here(&self, vm: VmId) -> bool {
         self.record(vm).is_newest(self.me())
     }
@@ -320,12 +327,29 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             // An abandoned copy stays for the sake of its writes, and a mere definition has none.
             let is_useless =
                 leg.is_only_definition && !leg.is_committed && !stored.rules.has_permit();
-            match self.order_arrival(vm, leg, stored)? {
+            match self.order_arrival(vm, leg, stored).or_else(|| self.order_orphan(vm, leg))? {
                 Order::AbandonArrival if is_useless => Some(Order::RollBackArrival),
                 order => Some(order),
             }
         } else {
-            self.order_departure(vm, leg, stored)
+            self.order_departure(vm, leg, stored).or_else(|| self.order_orphan(vm, leg))
+        }
+    }
+
+    /// Ends a migration that its other end has forgotten, or that an operator cannot take over because a third host has
+    /// the VM. No disk is removed. If the copy here may be the VM's last, `status` advises `unfence` instead.
+    fn order_orphan(&self, vm: VmId, leg: &Leg) -> Option<Order> {
+        let is_refused = self.state.refusals.get(&vm).is_some_and(|(id, _)| *id == leg.id)
+            && self.holders(vm).any(|it| it != self.me() && it.host != leg.peer);
+        if !leg.is_forgotten && !is_refused {
+            return None;
+        }
+        let is_elsewhere = !self.is_newest_here(vm) && self.holders(vm).next().is_some();
+        match leg.stage.is_incoming() {
+            false => self.is_left_over(vm).then_some(Order::AbandonDeparture),
+            true if is_elsewhere && self.is_active(vm) => Some(Order::WithholdArrival),
+            true if is_elsewhere || self.listed(vm).is_none() => Some(Order::AbandonArrival),
+            true => self.has_permit(vm).then_some(Order::CommitArrival),
         }
     }
 

@@ -351,12 +351,13 @@ impl Permits<'_, &mut State> {
         self.advance_seat(now, vm, fx);
     }
 
-    /// Takes no action of the rules that makes this host busy or uses its permit. It still ends its part in a VM that
-    /// has gone on elsewhere, since its lease may never return.
+    /// Takes no action of the rules that makes this host busy or uses its permit. It still ends an interrupted recovery,
+    /// and its part in a VM that has gone on elsewhere, since its lease may never return.
     fn review_unleased(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
         self.review_suspension(now, vm, fx);
         self.advance_start(now, vm, fx);
         self.await_lease(now, vm, fx);
+        self.advance_recovery(vm, fx);
         self.update_note(vm, fx);
         if !self.record(vm).is_newest(self.me()) && !self.is(vm, |it| it.is_busy(false)) {
             self.forget_closed_migration(vm, fx);

@@ -37,11 +37,24 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.is_newest_here(vm) && !self.is_active(vm) && !self.leases.has_lease(now, vm)
     }
 
-    /// The VM has left, but this host has regained its permit, and the destination does not ask for it again.
+    /// The other end of its migration is reachable, and does nothing to complete the handover.
     fn untaken(&self, vm: VmId) -> Option<String> {
-        let leg = self.state.legs.get(&vm).filter(|it| it.stage == Stage::Gone)?;
-        self.is(vm, |it| it.has_permit() && it.part() == Part::None)
-            .then(|| texts::untaken(&self.name(vm), &self.host_name(vm, leg.peer)))
+        let leg = self.state.legs.get(&vm)?;
+        let name = self.listed(vm).map_or_else(|| self.name(vm), |it| it.name.clone());
+        let peer = self.host_name(vm, leg.peer);
+        let is_regained = self.is(vm, |it| it.has_permit() && it.part() == Part::None);
+        match leg.stage {
+            Stage::Gone if is_regained || leg.is_forgotten => Some(texts::untaken(&name, &peer)),
+            // `recover` can keep a paused guest, and the migration's own message advises it.
+            Stage::Complete { may_be_stale: true } if self.has_source_lost_permit(vm) => None,
+            Stage::Complete { may_be_stale } if leg.is_forgotten => {
+                Some(texts::forgotten_copy(&name, &peer, may_be_stale))
+            }
+            Stage::Ready if leg.is_forgotten && !self.has_permit(vm) => {
+                Some(texts::forgotten_copy(&name, &peer, false))
+            }
+            _ => None,
+        }
     }
 
     /// Its recovery has failed or was interrupted just before the boot.
@@ -51,10 +64,14 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
     /// A migration that this host has forgotten, or has ended, can leave such a guest.
     fn paused_copy(&self, now: Instant, vm: VmId) -> Option<String> {
-        self.listed(vm).filter(|it| it.is_stranded && it.may_be_stranded(now))?;
         let is_open = self.state.legs.contains_key(&vm)
             || self.stored(vm).is_some_and(|it| it.handover.is_some());
-        (!is_open).then(|| texts::paused_copy(&self.name(vm)))
+        let listed = self.listed(vm).filter(|_| !is_open)?;
+        if listed.is_stranded && listed.may_be_stranded(now) {
+            return Some(texts::paused_copy(&self.name(vm)));
+        }
+        (listed.is_paused_unexplained && self.has_permit(vm) && self.fence(vm).is_none())
+            .then(|| texts::paused_unexplained(&listed.name))
     }
 }
 

@@ -123,6 +123,9 @@ texts! {
     StoppedWithoutPermit { source: &'a str, me: &'a str } [CopyLost] =>
         "it has stopped here, and its source {source} is unreachable; only if {source} is powered \
          off, run `lifeboat cancel --declare-dead {source}` on {me}, and then `virsh start`",
+    MissingWithoutSource { source: &'a str, me: &'a str } [CopyLost] =>
+        "it is missing here, and its source {source} is unreachable; only if {source} is powered \
+         off, run `lifeboat cancel --declare-dead {source}` on {me}, and then see `lifeboat owners`",
     CopyLostHere { source: &'a str } [CopyLost] =>
         "{source} handed it over, but it is missing here; boot it from its disks with `virsh \
          start`, here if it is defined here, and otherwise on {source}",

@@ -38,6 +38,8 @@ texts! {
          start` there",
     LeftOff { name: &'a str, argument: &'a str } [ArrivedShutOff] =>
         "{name} stopped while it was to migrate, and is still off; run `virsh start {argument}`",
+    TakenOverOff { name: &'a str, argument: &'a str } [ArrivedShutOff] =>
+        "{name} was taken over on this host, and is off; run `virsh start {argument}`",
     Arrived { name: &'a str, to: &'a str } => "{name} has arrived at {to}",
     ArrivedPaused { name: &'a str, to: &'a str } => "{name} is at {to}, paused",
     ArrivedShutOff { name: &'a str, to: &'a str } => "{name} is at {to}, shut off",

@@ -142,6 +142,9 @@ impl World {
                 let (name, state) = (&vm.vm.name, vm.vm.state);
                 text += &format!("  vm {name} {state:?} {:?} {:?}\n", vm.state, vm.reasons);
             }
+            for (_, why) in node.stuck_view(now) {
+                text += &format!("  stuck: {why}\n");
+            }
             for guest in host.hypervisor.guests.values() {
                 let owners = node.owner_view(guest.vm.id).map(|it| it.owners);
                 let owners = owners.map(|it| format!(", owned by {it:?}")).unwrap_or_default();

@@ -2,7 +2,8 @@
 
 use lifeboat_protocol::{
     Input, Instant, MoveId, Node, VmId,
-    ownership::{Fence, Progress, RecoveryOrder, Refusal},
+    ownership::{Duty, Fence, Progress, RecoveryOrder, Refusal},
+    vm::RunState,
 };
 
 use super::{Place, SECOND, World};
@@ -88,6 +89,7 @@ impl World {
         if !self.hosts.iter().any(|it| it.journal.was_lost) {
             return;
         }
+        self.retire_leftovers();
         // A guest that has died with its host needs a recovery instead.
         let vms = self.vms.keys().copied().filter(|vm| !self.died_with_host.contains(vm));
         for vm in Vec::from_iter(vms) {
@@ -99,9 +101,20 @@ impl World {
             let may_start = one.awake(now).is_some_and(|it| it.may_start(one.local(now), vm));
             let may_start = may_start && self.is_advised(source, vm, Advice::Start);
             match places.iter().find(|(host, _)| *host != source) {
-                Some(&(host, Place::Arrived)) if self.is_advised(source, vm, Advice::Resume) => {
+                Some(&(host, Place::Arrived))
+                    if self.is_advised(source, vm, Advice::Resume)
+                        || self.is_left_paused(host, vm) =>
+                {
                     self.mark("an operator resumed a paused copy");
                     self.boot_guest(host, vm);
+                }
+                // The source advises `unfence`, which the paused copy would refuse.
+                Some(&(host, Place::Arrived))
+                    if self.is_untaken(source, vm)
+                        && self.is_advised(host, vm, Advice::Destroy) =>
+                {
+                    self.mark("an operator destroyed a paused copy");
+                    self.remove(host, vm);
                 }
                 Some(&(host, Place::Arrived))
                     if may_start && self.is_advised(host, vm, Advice::Destroy) =>
@@ -117,6 +130,37 @@ impl World {
                 _ => {}
             }
         }
+    }
+
+    /// Whether a source reports that its destination does not take the VM.
+    fn is_untaken(&self, source: usize, vm: VmId) -> bool {
+        let one = &self.hosts[source];
+        one.awake(self.now).is_some_and(|node| {
+            node.departures().get(vm).is_some()
+                && node.stuck_view(one.local(self.now)).iter().any(|(it, _)| *it == vm)
+        })
+    }
+
+    /// Does what a daemon does with the definition that an abandoned migration has left.
+    fn retire_leftovers(&mut self) {
+        for host in 0..self.hosts.len() {
+            let now = self.hosts[host].local(self.now);
+            let duties = self.hosts[host].awake(self.now).map(|it| it.duties(now));
+            for (vm, duty) in duties.unwrap_or_default() {
+                let place = self.hosts[host].hypervisor.place(vm);
+                if duty == Duty::Retire && place == Some(Place::MovedAway) {
+                    self.remove(host, vm);
+                    self.hosts[host].daemon.iter_mut().for_each(|it| it.retired(now, vm));
+                    self.input(host, Input::Wake);
+                }
+            }
+        }
+    }
+
+    /// Whether `status` advises to resume a guest, and no administrator has paused it.
+    fn is_left_paused(&self, host: usize, vm: VmId) -> bool {
+        self.hosts[host].hypervisor.guests[&vm].vm.state != RunState::Paused
+            && self.is_advised(host, vm, Advice::Resume)
     }
 
     /// Boots the VMs that a takeover has left shut off, where an alarm has advised that.

@@ -17,7 +17,7 @@ use super::{
     rules::{Asks, Part, Rules},
 };
 use crate::{
-    effects::Effects,
+    effects::{Effects, Event},
     ids::{NodeId, VmId},
     owner_terms::{Cause, Progress, Recovery, RecoveryOrder, Refusal},
     time::Instant,
@@ -247,17 +247,18 @@ impl Permits<'_, &mut State> {
         }
         // A migration that began before the conversion may have no record, and so no fence.
         let leg = self.state.legs.get(&vm);
-        let is_in_doubt =
-            leg.is_some_and(|it| it.stage == Stage::Gone && !self.is_up(now, it.peer));
+        let is_in_doubt = leg.is_some_and(|it| {
+            it.is_forgotten || it.stage == Stage::Gone && !self.is_up(now, it.peer)
+        });
         if self.fence(vm).is_none() && !is_in_doubt {
             return Err(Refusal::NotFenced);
         }
         let name = |host| self.host_name(vm, host);
         // Before the source is gone, the disks here may be incomplete.
-        if self.state.legs.get(&vm).is_some_and(|it| {
-            it.stage.is_incoming()
-                && !matches!(it.stage, Stage::Ready | Stage::Declined)
-                && !self.has_received(it.id)
+        if leg.is_some_and(|it| match it.stage {
+            Stage::Ready | Stage::Declined => false,
+            Stage::Complete { may_be_stale: false } if it.is_forgotten => false,
+            stage => stage.is_incoming() && !self.is_owner(vm),
         }) {
             return Err(Refusal::Migrating(name(self.local.me)));
         }
@@ -368,6 +369,7 @@ impl Permits<'_, &mut State> {
             // If it is shut off, it starts only when the others have stopped.
             !runs && rules.drop_permit(false)
         });
+        self.expect_start(vm, fx);
         Ok(())
     }
 
@@ -485,6 +487,8 @@ impl Permits<'_, &mut State> {
     fn take_over(&mut self, vm: VmId, takeover: Takeover, fx: &mut Effects) {
         // A manager's definitions are its own business.
         let fate = if takeover.cause == Cause::Observed { Fate::Moved } else { Fate::Displaced };
+        // A recovery has its own note of the boot.
+        let is_ordered = takeover.cause == Cause::Unfenced && !takeover.is_automatic;
         let number = self.number(vm);
         match takeover.recovery {
             Some(_) => self.state.attempts.insert(vm, Attempt::Defining),
@@ -507,5 +511,15 @@ impl Permits<'_, &mut State> {
             note.is_abandoned = false;
             takeover.uncommitted.into_iter().for_each(|it| note.add(Recovery { epoch, ..it }));
         });
+        if is_ordered {
+            self.expect_start(vm, fx);
+        }
+    }
+
+    /// An operator takes a VM over to run it. Wherever it was stopped, `status` reports it here until it does.
+    fn expect_start(&self, vm: VmId, fx: &mut Effects) {
+        if !self.is_active(vm) {
+            fx.emit(Event::TakenOverShutOff(vm));
+        }
     }
 }

@@ -92,7 +92,7 @@ impl Permits<'_, &mut State> {
         }
     }
 
-    pub(super) fn advance_recovery(&mut self, vm: VmId, fx: &mut Effects) {
+    pub(in crate::permits) fn advance_recovery(&mut self, vm: VmId, fx: &mut Effects) {
         let Some(Recovering { recovery, boots, .. }) =
             self.stored(vm).and_then(|it| it.recovering.clone())
         else {

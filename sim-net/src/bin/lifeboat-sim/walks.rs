@@ -11,13 +11,18 @@ use std::{
     thread,
 };
 
-use lifeboat_sim_net::model::ownership::{Rule, Walk, lease_walk, strict_walk};
+use lifeboat_sim_net::model::ownership::{
+    Rule, Walk, close_lease_walk, close_walk, lease_walk, strict_walk,
+};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     /// Run the walks with leases and unattended failover instead.
     #[arg(long)]
     leases: bool,
+    /// Check after every command what must hold while faults last, instead of once, and do not heal at the end.
+    #[arg(long)]
+    each_step: bool,
     /// Print the totals so far after every so many walks.
     #[arg(long, value_name = "WALKS")]
     progress: Option<NonZeroU64>,
@@ -65,7 +70,12 @@ impl Totals {
 
 pub(crate) fn walks(options: &Options) -> anyhow::Result<ExitCode> {
     let mut totals = Totals::default();
-    let run = if options.leases { lease_walk } else { strict_walk };
+    let run = match (options.leases, options.each_step) {
+        (false, false) => strict_walk,
+        (false, true) => close_walk,
+        (true, false) => lease_walk,
+        (true, true) => close_lease_walk,
+    };
     if let Some(seed) = options.trace {
         let walk = run(seed, true);
         println!("{}", walk.trace.join("\n"));

@@ -23,5 +23,5 @@ mod world;
 pub use checks::Rule;
 pub use exhaustive::{names, run};
 pub use planted::Planted;
-pub use strict::{lease_walk, walk as strict_walk};
+pub use strict::{close_lease_walk, close_walk, lease_walk, walk as strict_walk};
 pub use walk::{Walk, walk, walk_with};

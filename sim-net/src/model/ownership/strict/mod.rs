@@ -35,7 +35,10 @@ use lifeboat_recovery::RequestId;
 
 pub(super) use self::recovery::Driver;
 use self::{commands::Command, hook::Asking, leases::Leases, spec::Spec, virsh::Virsh};
-pub use self::{leases::walk as lease_walk, walk::walk};
+pub use self::{
+    leases::{close_walk as close_lease_walk, walk as lease_walk},
+    walk::{close_walk, walk},
+};
 use super::{
     checks::{Mark, Rule},
     host::{Name, Writes},

@@ -100,7 +100,8 @@ impl World {
     /// permit it only makes a conflict, and a start would be a second instance.
     pub(super) fn note_released_takeover(&mut self, host: Name) {
         let is_taken = |(owner, cause): &(String, Cause)| {
-            owner == host.text() && matches!(cause, Cause::Recovered | Cause::Unfenced)
+            owner == host.text()
+                && matches!(cause, Cause::Recovered | Cause::Unfenced | Cause::Chosen)
         };
         if self.is_unconverted(host)
             && self[host].view().is_some_and(|it| it.owners.iter().any(is_taken))
@@ -147,7 +148,7 @@ mod tests {
         super::{
             super::{walk::Walk, world::Setup},
             Options,
-            walk::wander,
+            walk::{Lasting, wander},
         },
         *,
     };
@@ -164,7 +165,7 @@ mod tests {
             };
             let options = Options { is_upgraded: true, is_rolling: true, ..Options::default() };
             let world = World::strict_world(setup, options, true);
-            let walk = Walk::of(world, |world| wander(world, &mut random));
+            let walk = Walk::of(world, |world| wander(world, &mut random, Lasting::Once));
             assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {walk:#?}");
             takeovers += usize::from(walk.marks.contains(&Mark::TakenUnconverted.text()));
         }

@@ -128,8 +128,9 @@ impl World {
 
     /// Whether the VM can start at neither end of a migration that leaves `source`.
     fn is_refused_at_both(&self, source: Name, destination: Option<Name>) -> bool {
+        let can_start = |it: Name| self[it].has_power && self[it].gate.allows_start();
         self[source].asks(|node| node.departures().get(self.vm()).is_some())
-            && destination.into_iter().chain([source]).all(|it| !self[it].gate.allows_start())
+            && !destination.into_iter().chain([source]).any(can_start)
     }
 
     /// The other end of a host's open migration.

@@ -282,6 +282,9 @@ impl World {
                 self.audit.mark(Mark::Converted);
             }
             Action::Found => {
+                if !self[host].is_active() && self.others(host).any(|it| self[it].runs()) {
+                    self.mislead("libvirt has moved the guest just before its record began");
+                }
                 need(
                     self.spec().hosts.values().all(|it| it.view.generations.is_empty())
                         || self.is_misled(),

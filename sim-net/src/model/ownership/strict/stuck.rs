@@ -105,7 +105,9 @@ impl World {
                 return self.audit.mark(Mark::AdviceWorked);
             }
             self.cancel_evacuations();
-            self.follow_advice();
+            // A declaration is refused for all of a host's migrations, if one needs another command first.
+            let hindered = self.vms_where(|it| it.hindered().is_some());
+            hindered.into_iter().for_each(|vm| self.with_vm(vm, Self::follow_advice));
         }
         if let Some((host, how)) = self.hindered() {
             let what = format!("it {how} on {host:?}, in spite of {:?}", self.named());

@@ -14,6 +14,7 @@ use super::{
     },
     Options,
     commands::Command::{self, *},
+    walk::Lasting,
 };
 use crate::advice::Advice;
 
@@ -247,7 +248,7 @@ fn a_start_or_a_crash_between_any_two_jobs_breaks_no_rule() {
 
 #[test]
 fn the_checks_find_a_gate_that_lists_its_marks_before_it_publishes_its_fences() {
-    let mut walks = (0..5000).map(|seed| super::walk::walk_with(seed, false, true));
+    let mut walks = (0..5000).map(|seed| super::walk::walk_with(seed, false, Lasting::Once, true));
     let broken = walks.find_map(|it| it.broken);
     assert_eq!(broken.map(|(rule, _)| rule), Some(Rule::FollowsSpecification));
 }

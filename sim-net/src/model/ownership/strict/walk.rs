@@ -15,12 +15,29 @@ use crate::random::SplitMix;
 /// Faults and commands in one walk, not counting those that are impossible or refused.
 const COMMANDS: usize = 24;
 
-/// Runs the strict walk of a seed, and heals the world at its end.
-pub fn walk(seed: u64, is_traced: bool) -> Walk {
-    walk_with(seed, is_traced, false)
+/// When a walk checks what must hold while its faults last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lasting {
+    Once,
+    AfterEachCommand,
 }
 
-pub(super) fn walk_with(seed: u64, is_traced: bool, lists_marks_first: bool) -> Walk {
+/// Runs the strict walk of a seed, and heals the world at its end.
+pub fn walk(seed: u64, is_traced: bool) -> Walk {
+    walk_with(seed, is_traced, Lasting::Once, false)
+}
+
+/// Runs the same commands, looks for a stuck VM after each, and does not heal the world.
+pub fn close_walk(seed: u64, is_traced: bool) -> Walk {
+    walk_with(seed, is_traced, Lasting::AfterEachCommand, false)
+}
+
+pub(super) fn walk_with(
+    seed: u64,
+    is_traced: bool,
+    lasting: Lasting,
+    lists_marks_first: bool,
+) -> Walk {
     let mut random = SplitMix::named(seed, "permits");
     let setup = Setup {
         hosts: *random.pick(&[3, 4, 4]),
@@ -37,7 +54,9 @@ pub(super) fn walk_with(seed: u64, is_traced: bool, lists_marks_first: bool) -> 
         more_vms: draw_more_vms(seed),
         lists_marks_first,
     };
-    Walk::of(World::strict_world(setup, options, is_traced), |world| wander(world, &mut random))
+    Walk::of(World::strict_world(setup, options, is_traced), |world| {
+        wander(world, &mut random, lasting)
+    })
 }
 
 /// A quarter of the walks have several VMs. They share their host, or one begins on the others' standby.
@@ -47,7 +66,7 @@ pub(super) fn draw_more_vms(seed: u64) -> &'static [Name] {
     if random.permille(250) { random.pick::<&[Name]>(&several) } else { &[] }
 }
 
-pub(super) fn wander(world: &mut World, random: &mut SplitMix) {
+pub(super) fn wander(world: &mut World, random: &mut SplitMix, lasting: Lasting) {
     // Each seed leaves out a quarter of the kinds of command.
     let omitted = random.next() & random.next();
     if world.options().is_upgraded {
@@ -87,14 +106,16 @@ pub(super) fn wander(world: &mut World, random: &mut SplitMix) {
             world.apply(Action::Step);
             world.strike_between_jobs(random);
         }
-        if index == examined {
+        if index == examined || lasting == Lasting::AfterEachCommand {
             world.in_copy(World::check_not_stuck);
         }
         if world.audit.broken().is_some() {
             return;
         }
     }
-    world.run_command(Command::Heal);
+    if lasting == Lasting::Once {
+        world.run_command(Command::Heal);
+    }
 }
 
 impl World {

@@ -117,12 +117,12 @@ impl World {
     }
 
     /// A migration's copy comes before a replica, and a current replica before others. Hosts that do not reach each other plan by themselves.
-    fn plan(&self, host: Name, lost: &BTreeSet<NodeId>) -> Plan {
+    fn plan(&self, host: Name, excluded: &BTreeSet<NodeId>) -> Plan {
         let has_replica = |it: Name| self[it].replica.is_some() && self[it].domain.is_none();
         let hosts = self.names().filter(|it| *it == host || self.talks_to(host, *it));
         let newest = self.names().map(|it| self.at(it).watch.replica_at).max().unwrap_or_default();
         let is_stale = |it: Name| newest.since(self.at(it).watch.replica_at) > STALE_AFTER;
-        let hosts = hosts.filter(|it| !lost.contains(&it.id()));
+        let hosts = hosts.filter(|it| !excluded.contains(&it.id()));
         let able = hosts.filter(|it| self.has_migrated_copy(*it) || has_replica(*it));
         match able.min_by_key(|it| (!self.has_migrated_copy(*it), is_stale(*it))) {
             Some(target) if target == host => Plan::Here(self.data_age(host)),
@@ -146,8 +146,9 @@ impl World {
         let views = Vec::from_iter(self[host].daemon.iter().flat_map(|it| it.failover_views(now)));
         let plans = BTreeMap::from_iter(views.into_iter().filter_map(|view| {
             let is_watching = matches!(view.stage?, Stage::Watching(_));
-            let lost = if is_watching { view.assumed_lost } else { BTreeSet::new() };
-            Some((view.vm, self.with_vm(view.vm, |world| world.plan(host, &lost))))
+            let mut excluded = &view.takers - &view.targets;
+            excluded.extend(view.assumed_lost.into_iter().filter(|_| is_watching));
+            Some((view.vm, self.with_vm(view.vm, |world| world.plan(host, &excluded))))
         }));
         let own = plans.iter().filter(|(_, it)| matches!(it, Plan::Here(_)));
         let own = own.map(|(vm, _)| *vm).collect();
@@ -203,12 +204,16 @@ impl World {
         is_target
     }
 
+    /// The host that a failover by this one would take the VM from.
+    pub(super) fn watched_by(&self, host: Name) -> Option<Name> {
+        let views = self[host].daemon.as_ref()?.failover_views(self.clock(host));
+        views.iter().find(|it| it.vm == self.vm())?.owner.map(Name::of)
+    }
+
     fn recover_unattended(&mut self, host: Name) -> Option<()> {
         let Stage::Ready(evidence) = self.stage(host)? else { return None };
         require(self[host].recovering.is_none() && self.may_boot_next(host))?;
-        let now = self.clock(host);
-        let views = self[host].daemon.as_ref()?.failover_views(now);
-        let from = Name::of(views.iter().find(|it| it.vm == self.vm())?.owner?);
+        let (now, from) = (self.clock(host), self.watched_by(host)?);
         let mut order = RecoveryOrder::new(self.vm(), name_of(self.vm()), from.text());
         order.shares_disks = self.setup.shares_disks;
         // The call itself takes steps, which must be judged as those of an unattended recovery.

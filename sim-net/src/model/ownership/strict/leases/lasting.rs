@@ -149,7 +149,7 @@ impl World {
     fn able(&self, owner: Name) -> impl Iterator<Item = Name> {
         self.others(owner).filter(move |it| {
             self.is_opted_in(*it)
-                && self[*it].owners() == [owner]
+                && self.watched_by(*it) == Some(owner)
                 && self.stage(*it) == Some(Stage::Watching(None))
         })
     }

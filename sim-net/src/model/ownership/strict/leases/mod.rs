@@ -21,7 +21,7 @@ use lifeboat_protocol::{
     leases::{Grantor, OptIn, Settings},
 };
 
-pub use self::walk::walk;
+pub use self::walk::{close_walk, walk};
 use self::{
     checks::Watch,
     faults::Fault,

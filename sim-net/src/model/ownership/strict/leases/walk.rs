@@ -13,7 +13,7 @@ use super::{
             world::{Setup, TICK, World},
         },
         commands::Command,
-        walk::{draw_more_vms, pick_weighted},
+        walk::{Lasting, draw_more_vms, pick_weighted},
     },
     Fault, Terms,
     faults::Place,
@@ -26,6 +26,15 @@ const ORDERS: usize = 14;
 
 /// Runs the walk of a seed with unattended failover, and heals the world at its end.
 pub fn walk(seed: u64, is_traced: bool) -> Walk {
+    walk_with(seed, is_traced, Lasting::Once)
+}
+
+/// Gives the same orders, lets the faults last in a copy after each, and does not heal the world.
+pub fn close_walk(seed: u64, is_traced: bool) -> Walk {
+    walk_with(seed, is_traced, Lasting::AfterEachCommand)
+}
+
+fn walk_with(seed: u64, is_traced: bool, lasting: Lasting) -> Walk {
     let mut random = SplitMix::named(seed, "leases");
     let setup = Setup {
         hosts: *random.pick(&[3, 4, 4]),
@@ -46,10 +55,10 @@ pub fn walk(seed: u64, is_traced: bool) -> Walk {
         flaw: None,
     };
     let world = World::with_leases(setup, terms, random.next(), is_traced);
-    Walk::of(world, |world| wander(world, &mut random))
+    Walk::of(world, |world| wander(world, &mut random, lasting))
 }
 
-fn wander(world: &mut World, random: &mut SplitMix) {
+fn wander(world: &mut World, random: &mut SplitMix, lasting: Lasting) {
     // Each seed leaves out half of the kinds of order.
     let omitted = random.next();
     if random.permille(900) {
@@ -71,12 +80,16 @@ fn wander(world: &mut World, random: &mut SplitMix) {
         wait(world, random);
         if order == examined {
             world.examine_at_random(random);
+        } else if lasting == Lasting::AfterEachCommand {
+            world.examine_at_random(&mut random.clone());
         }
         if world.audit.broken().is_some() {
             return;
         }
     }
-    world.run_order(Order::Heal);
+    if lasting == Lasting::Once {
+        world.run_order(Order::Heal);
+    }
 }
 
 fn wait(world: &mut World, random: &mut SplitMix) {
