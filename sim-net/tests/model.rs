@@ -362,7 +362,8 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
         3930, 9141, 11806, 12478, 35601, 79040, 82043, 83436, 113951, 256892, 260867, 430010,
         452615, 481964, 509903, 805608, 1528136, 1580564,
     ];
-    let last_copies = [11030, 34569, 49456, 67901, 274622, 300363, 450763, 513496, 898814];
+    let last_copies =
+        [11030, 34569, 49456, 67901, 274622, 300363, 450763, 513496, 898814, 1010616, 1050272];
     let starts_by_others = [
         2904, 4871, 9778, 11957, 18678, 23570, 70073, 247498, 277298, 562145, 758145, 837671,
         1388444, 3172937, 3983040,
@@ -380,8 +381,8 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
     let vms_left_off = [461888, 463801, 470134, 488544, 900187, 901295, 928504];
     let migrations_beside_conflicts = [901445, 911628, 925972];
     let forgotten_migrations = [906885];
-    let changes_before_a_record = [926926, 929632];
-    let evictions_beside_requests = [600403, 606805];
+    let changes_before_a_record = [926926, 929632, 1027029];
+    let polls_beside_requests = [600403, 606805, 1071286];
     let found = [
         &overtaken_migrations[..],
         &conversions_during_migrations,
@@ -396,7 +397,7 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
         &migrations_beside_conflicts,
         &forgotten_migrations,
         &changes_before_a_record,
-        &evictions_beside_requests,
+        &polls_beside_requests,
     ];
     // The fixed seeds have the walks up to 300.
     for seed in (301..=500).chain(found.concat()) {
@@ -445,6 +446,7 @@ fn lease_walks_hold_and_reach_every_kind_of_failover() {
     let migrations_of_hosts_without_a_lease = [689391, 713251, 722971, 911600, 913845, 1017830];
     let conflicts_without_a_lease = [1016666, 1046489];
     let promises_that_outlive_their_daemon = [700054, 751465];
+    let promises_that_never_arrive = [1224061];
     let armed_but_not_recovered = [713004, 757865, 778853, 924329];
     let found = [
         &[5587, 8074, 16093, 321425, 349111, 392268, 682575, 699554, 723489, 901314][..],
@@ -452,6 +454,7 @@ fn lease_walks_hold_and_reach_every_kind_of_failover() {
         &migrations_of_hosts_without_a_lease,
         &conflicts_without_a_lease,
         &promises_that_outlive_their_daemon,
+        &promises_that_never_arrive,
         &new_arbiters_that_are_down,
         &starts_that_a_stalled_guard_refuses,
     ];

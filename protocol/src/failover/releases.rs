@@ -35,14 +35,13 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
 
 impl Failover<'_, &mut State> {
     pub(super) fn review_hindered(&mut self, now: Instant) {
-        // A holder with other settings may depend on this host for a VM that needs no lease by those here.
+        // A holder that is cut off from the settings may depend on this host for a VM that needs no lease any more.
         let mut hindered = BTreeMap::from_iter(self.state.grantor.promised());
-        for case in self.cases() {
+        for case in self.cases().filter(|it| self.settings().arbiter_of(it.vm).is_some()) {
             let owner = case.roles.owner;
             // The owner's promise is an obstacle too if it does not get to both grantors.
             let is_sent = self.is_promised(case.vm, owner) || !self.permits.is_up(now, owner);
-            let is_hindered = self.settings().arbiter_of(case.vm).is_none()
-                || self.could_recover(now, &case).is_err()
+            let is_hindered = self.could_recover(now, &case).is_err()
                 || is_sent && self.could_excuse(now, &case, owner).is_err();
             match is_hindered {
                 true => hindered.insert(case.vm, owner),

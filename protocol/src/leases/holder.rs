@@ -77,6 +77,9 @@ struct Contact {
     /// The VMs that a recovering host could not recover, and when it has said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     released: Option<(Instant, BTreeSet<VmId>)>,
+    /// The VMs of the promises that a recovering host has yet to acknowledge.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    unacknowledged: BTreeSet<VmId>,
 }
 
 /// What the daemon asks of its guard.
@@ -207,9 +210,11 @@ impl Holder {
         })
     }
 
-    fn silence(&self, now: Instant, grantor: NodeId) -> Duration {
+    /// What the arbiter passes on counts only from a host that has the promise. Any other would never release it.
+    fn silence(&self, now: Instant, grantor: NodeId, vm: VmId) -> Duration {
         self.memory.contacts.get(&grantor).map_or(Duration::ZERO, |it| {
-            let heard_at = it.renewed_at.max(it.released.as_ref().map(|(at, _)| *at));
+            let passed_on = it.released.as_ref().filter(|_| !it.unacknowledged.contains(&vm));
+            let heard_at = it.renewed_at.max(passed_on.map(|(at, _)| *at));
             now.since(heard_at.unwrap_or(it.first_asked_at))
         })
     }
@@ -307,6 +312,10 @@ impl Holder {
         wanted.retain(|it| served.contains(&it.vm) || !is_own(&it.vm));
         let Promises { version, offered, withdrawn, .. } = &mut self.current;
         if wanted != *offered {
+            for Promise { vm, taker, .. } in wanted.difference(offered) {
+                let contact = self.memory.contacts.get_mut(taker);
+                contact.into_iter().for_each(|it| _ = it.unacknowledged.insert(*vm));
+            }
             withdrawn.retain(|it, _| !wanted.contains(it));
             withdrawn.extend(offered.difference(&wanted).map(|it| (*it, next)));
             (version.number, *offered) = (next, wanted);
@@ -332,7 +341,8 @@ impl Holder {
         }
         let has_lost_arbiter =
             self.memory.contacts.get(&taker).is_some_and(|it| it.has_lost_arbiter);
-        self.silence(now, taker) <= long && !(has_lost_arbiter && self.silence(now, arbiter) > long)
+        let is_silent = |grantor| self.silence(now, grantor, promise.vm) > long;
+        !(is_silent(taker) || has_lost_arbiter && is_silent(arbiter))
     }
 
     /// The grantors to ask for a lease now. Earlier requests need not have ended.
@@ -390,6 +400,9 @@ impl Holder {
         if contact.renewed_at < Some(asked_at) {
             (contact.renewed_at, contact.acknowledged) = (Some(asked_at), version);
             (contact.has_lost_arbiter, contact.session) = (grant.has_lost_arbiter, grant.session);
+        }
+        if version == self.current.version {
+            contact.unacknowledged.clear();
         }
         for (taker, release) in grant.releases {
             let at = asked_at.before(release.age);

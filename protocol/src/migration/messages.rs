@@ -1,7 +1,7 @@
 //! Handles the messages between the two ends of a migration, and the hypervisor's answers about a VM.
 
 use alloc::{string::ToString, vec::Vec};
-use core::ops::Deref;
+use core::{ops::Deref, time::Duration};
 
 use super::{Migrations, State, results::UNKNOWN_EVACUATION};
 use crate::{
@@ -21,6 +21,9 @@ use crate::{
     time::{Instant, milliseconds},
     vm::{Copy, RunState, Vm},
 };
+
+/// How long the commit of an unknown attempt waits for the VM's permit.
+const PERMIT_FOLLOWS_WITHIN: Duration = Duration::from_secs(2);
 
 impl<S: Deref<Target = State>> Migrations<'_, S> {
     /// Whether a VM has arrived on a host other than `asking`. Then the copy there is from a failed attempt.
@@ -176,7 +179,7 @@ impl Migrations<'_, &mut State> {
                         fx.erase(&Key::Arrival(earlier));
                         self.state.arrivals.remove(id.vm);
                     }
-                    self.state.unknown_commits.insert(id.vm, (id, resumes));
+                    self.state.unknown_commits.insert(id.vm, (id, resumes, now));
                     self.state.departures.asked.insert(id.vm, Asked { id, from, offline: false });
                     fx.out(Output::Look { vm: id.vm });
                 }
@@ -414,7 +417,9 @@ impl Migrations<'_, &mut State> {
             } else {
                 self.take_without_record(id, copy, fx)
             };
-            self.state.unknown_commits.remove(&vm);
+            if copy != Copy::Paused || self.permits.has_adopted_copy(vm) {
+                self.state.unknown_commits.remove(&vm);
+            }
             let is_idle =
                 self.state.departures.get(vm).is_none() && self.state.arrivals.get(vm).is_none();
             if offline && is_idle && answer == Some(Answer::Gone) && !self.permits.has_permit(vm) {
@@ -497,7 +502,7 @@ impl Migrations<'_, &mut State> {
 
     /// Takes a committed copy although the journal here was lost. The source repeats the commit until the VM runs.
     fn take_without_record(&mut self, id: MoveId, copy: Copy, fx: &mut Effects) -> Option<Answer> {
-        let (given, resumes) = *self.state.unknown_commits.get(&id.vm)?;
+        let (given, resumes, _) = *self.state.unknown_commits.get(&id.vm)?;
         // The definition of a shut-off VM comes after its disks.
         let has_disks =
             !resumes && self.host.vms().get(&id.vm).is_some_and(|vm| vm.is_only_disks());
@@ -514,5 +519,17 @@ impl Migrations<'_, &mut State> {
             return None;
         }
         Some(Answer::Settled)
+    }
+
+    /// Acts on such a commit as soon as the permit has followed it, since its source may not live to repeat it.
+    pub(super) fn tick_unknown_commits(&mut self, now: Instant, fx: &mut Effects) {
+        let State { unknown_commits, departures, .. } = &mut *self.state;
+        unknown_commits.retain(|_, (.., at)| now.since(*at) < PERMIT_FOLLOWS_WITHIN);
+        for (&vm, &(id, ..)) in unknown_commits.iter() {
+            if self.permits.has_adopted_copy(vm) && !departures.asked.contains_key(&vm) {
+                departures.asked.insert(vm, Asked { id, from: id.source, offline: false });
+                fx.out(Output::Look { vm });
+            }
+        }
     }
 }

@@ -79,8 +79,8 @@ pub(crate) struct State {
     eligibility: Eligibility,
     restarts: restarts::Restarts,
     returns: returns::Returns,
-    /// Commits of attempts that the journal does not know, and whether the VM is to run.
-    unknown_commits: Map<VmId, (MoveId, bool)>,
+    /// Commits of attempts that the journal does not know, whether the VM is to run, and when they came.
+    unknown_commits: Map<VmId, (MoveId, bool, Instant)>,
     /// VMs that have arrived elsewhere and may still be defined here.
     stale_definitions: Map<VmId, MoveId>,
     stale_cleared_at: Instant,
@@ -343,6 +343,7 @@ impl Migrations<'_, &mut State> {
         self.tick_restarts(now, fx);
         self.tick_returns(now, fx);
         self.tick_forgotten(now);
+        self.tick_unknown_commits(now, fx);
     }
 
     pub(crate) fn settle_arrivals(&mut self, now: Instant, fx: &mut Effects) {

@@ -153,7 +153,7 @@ impl Permits<'_, &mut State> {
         }
         let Some((peer, purpose)) = wanted else { return };
         if !self.is(vm, |rules| rules.part() != Part::None) {
-            if self.may_start_unseen(vm) {
+            if self.may_start_unseen(vm) || self.state.yielding.contains_key(&vm) {
                 return;
             }
             self.write_note(vm, fx, |_| ());

@@ -215,7 +215,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             return (is_rejected || self.has_stale_guest(vm) || self.has_void_guest(vm))
                 .then_some(Duty::Stop);
         }
-        let is_last_copy = self.listed(vm).is_some() && self.holders(vm).next().is_none();
+        // The hypervisor does not list what a migration has left behind.
+        let is_last_copy = self.holders(vm).all(|it| self.is_gone(vm, it));
         let is_idle = !self.state.legs.contains_key(&vm)
             && !self.is_taking_over(vm)
             && !stored.rules.is_busy(false);

@@ -103,7 +103,7 @@ pub(crate) struct State {
     /// Other hosts' requests that wait for this one.
     pending: BTreeMap<(VmId, NodeId), Pending>,
     offers: BTreeMap<VmId, Offer>,
-    /// The VMs whose permit this host is about to give up to a takeover, each with the time of the last question.
+    /// The VMs whose permit this host leaves to a takeover, each with the time of the last question.
     yielding: BTreeMap<VmId, Instant>,
     lapses: BTreeMap<VmId, leases::Lapse>,
     /// The answers to the questions that the arbiter has last passed on.

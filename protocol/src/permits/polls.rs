@@ -206,6 +206,8 @@ impl Permits<'_, &mut State> {
         let vm = question.shared.vm;
         if self.is_reservation_void(now, from, question) {
             self.end_reservation(vm, fx);
+            // The next seat would be news, and make the takeover ask again.
+            self.state.yielding.extend(question.excused.as_ref().map(|_| (vm, now)));
         }
         if question.excused.is_none()
             || self.is(vm, |rules| rules.record().has_news_for(&question.shared.record))

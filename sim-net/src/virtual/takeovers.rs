@@ -108,20 +108,21 @@ impl World {
                     self.mark("an operator resumed a paused copy");
                     self.boot_guest(host, vm);
                 }
-                // The source advises `unfence`, which the paused copy would refuse.
-                Some(&(host, Place::Arrived))
-                    if self.is_untaken(source, vm)
-                        && self.is_advised(host, vm, Advice::Destroy) =>
-                {
-                    self.mark("an operator destroyed a paused copy");
-                    self.remove(host, vm);
-                }
                 Some(&(host, Place::Arrived))
                     if may_start && self.is_advised(host, vm, Advice::Destroy) =>
                 {
                     self.mark("an operator destroyed a paused copy");
                     self.remove(host, vm);
                     self.boot_guest(source, vm);
+                }
+                // The source advises `unfence`, which the paused copy would refuse. The guest's memory is lost.
+                Some(&(host, Place::Arrived))
+                    if self.is_untaken(source, vm)
+                        && self.is_advised(host, vm, Advice::Destroy) =>
+                {
+                    self.mark("an operator destroyed a paused copy");
+                    self.died_with_host.insert(vm);
+                    self.remove(host, vm);
                 }
                 None if may_start => {
                     self.mark("an operator booted a VM that was taken back");

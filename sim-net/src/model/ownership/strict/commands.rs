@@ -200,7 +200,9 @@ impl World {
         let is_unrecorded = self.names().all(|it| !self[it].gate.is_guarded);
         is_unrecorded
             && self[host].domain.is_some()
-            && self.others(host).all(|it| self[it].domain.is_none())
+            && self
+                .others(host)
+                .all(|it| self[it].domain.is_none() || self[it].is_removed && !self[it].has_power)
     }
 
     pub(super) fn redefine(&mut self, host: Name) {

@@ -579,7 +579,10 @@ impl World {
         if self[host].is_removed {
             self[host].domain.is_some()
         } else {
-            has_seat || self[host].domain.is_some()
+            // Under the released rules, an owner needs no seat to start a VM that is defined again.
+            let gate = &self[host].gate;
+            let is_open = self.is_left_behind(host) && gate.is_guarded && gate.allows_start();
+            has_seat || is_open || self[host].domain.is_some()
         }
     }
 
