@@ -261,7 +261,11 @@ impl World {
         });
         let mut result = if was_refused { None } else { Some(command(self, false)?) };
         if matches!(result, None | Some(Err(Refusal::NotHeld(_)))) {
-            let silent = Vec::from_iter(self.silent_for(host));
+            let mut silent = Vec::from_iter(self.silent_for(host));
+            // A daemon that has just started also asks about a host that it has yet to hear.
+            if let Some(Err(Refusal::NotHeld(name))) = &result {
+                silent.extend(Some(Name::parse(name)).filter(|it| self.is_left_behind(*it)));
+            }
             if self.options().is_careless {
                 self.judge_unconverted(&silent);
             } else {
