@@ -441,7 +441,7 @@ fn close_walks_hold_and_reach_their_end() {
 #[test]
 fn lease_walks_hold_and_reach_every_kind_of_failover() {
     let mut marks = std::collections::BTreeSet::new();
-    let new_arbiters_that_are_down = [640666, 641962];
+    let new_arbiters_that_are_down = [640666, 641962, 1390636];
     let starts_that_a_stalled_guard_refuses = [642411, 660815];
     let migrations_of_hosts_without_a_lease = [689391, 713251, 722971, 911600, 913845, 1017830];
     let conflicts_without_a_lease = [1016666, 1046489];
@@ -449,7 +449,7 @@ fn lease_walks_hold_and_reach_every_kind_of_failover() {
     let promises_that_never_arrive = [1224061];
     let armed_but_not_recovered = [713004, 757865, 778853, 924329];
     let found = [
-        &[5587, 8074, 16093, 321425, 349111, 392268, 682575, 699554, 723489, 901314][..],
+        &[5587, 8074, 16093, 321425, 349111, 392268, 682575, 699554, 723489, 901314, 1354377][..],
         &armed_but_not_recovered,
         &migrations_of_hosts_without_a_lease,
         &conflicts_without_a_lease,

@@ -140,6 +140,12 @@ impl Spec {
         self.host(host).is_unaware = true;
     }
 
+    /// The host has kept its permit, although an operator has excused it.
+    pub(super) fn undo_lapse(&mut self, host: Name) {
+        let one = self.host(host);
+        one.permit |= std::mem::take(&mut one.is_unaware);
+    }
+
     /// The host's guest outlives a lapse. The host takes no step meanwhile, so what libvirt still does with that
     /// guest counts as done before the lapse.
     pub(super) fn linger(&mut self, host: Name) {

@@ -192,6 +192,7 @@ impl World {
         self.audit.mark(Mark::Resumed);
         if std::mem::take(&mut self.at_mut(host).watch.is_confirmed_off) {
             self.mislead("an excused host was only isolated");
+            self.rules().spec.undo_lapse(host);
         }
     }
 

@@ -128,7 +128,7 @@ impl World {
                     || matches!(
                         &self[host].gate.published,
                         Some(Some(Fence::Held(_) | Fence::HandedOver(_)))
-                    ) && self[host].asks(|node| !node.is_suspended(self.vm()))
+                    ) && !self.could_resume(host)
             }
             Left::Link(..) | Left::Arbiter => false,
         };
@@ -143,6 +143,13 @@ impl World {
         if healed.comes_to_run() {
             self.fail(Rule::RunsWithOneFault, format!("{left:?}"));
         }
+    }
+
+    /// Whether a host has kept its permit through a lapse, and its arbiter has not been replaced unknown to it.
+    fn could_resume(&self, host: Name) -> bool {
+        let arbiter = self.at(host).settings.as_ref().and_then(|(_, it)| it.arbiter);
+        self[host].asks(|node| node.is_suspended(self.vm()))
+            && arbiter.is_none_or(|it| self.reaches_arbiter(host, it))
     }
 
     /// The hosts that could recover the VM from `owner`.
