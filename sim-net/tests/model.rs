@@ -381,7 +381,7 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
     let vms_left_off = [461888, 463801, 470134, 488544, 900187, 901295, 928504];
     let migrations_beside_conflicts = [901445, 911628, 925972];
     let forgotten_migrations = [906885];
-    let hosts_without_permits = [926926, 929632, 1027029, 1106054];
+    let hosts_without_permits = [926926, 929632, 1027029, 1106054, 1210060, 1219877, 1235589];
     let polls_beside_requests = [600403, 606805, 1071286];
     let found = [
         &overtaken_migrations[..],

@@ -264,7 +264,8 @@ impl World {
             let mut silent = Vec::from_iter(self.silent_for(host));
             // A daemon that has just started also asks about a host that it has yet to hear.
             if let Some(Err(Refusal::NotHeld(name))) = &result {
-                silent.extend(Some(Name::parse(name)).filter(|it| self.is_left_behind(*it)));
+                silent
+                    .extend(self.names().find(|it| it.text() == name && self.is_left_behind(*it)));
             }
             if self.options().is_careless {
                 self.judge_unconverted(&silent);
@@ -380,7 +381,8 @@ impl World {
             }
         }
         self.input(host, Input::Command(NodeCommand::DeclareDead { node: dead, whole_site }));
-        vms.into_iter().for_each(|vm| self.with_vm(vm, |it| it.note_declaration(host)));
+        vms.into_iter()
+            .for_each(|vm| self.with_vm(vm, |it| it.note_declaration(host, Name::of(dead))));
         self.audit.mark(Mark::DeclaredDead);
         Some(())
     }

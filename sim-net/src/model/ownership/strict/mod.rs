@@ -280,8 +280,8 @@ impl World {
                 "the released rules let a takeover overlook a host that has just returned",
             );
         }
-        let is_outdated =
-            self.strict.as_ref().is_some_and(|it| !it.vm.newest.is_subset(&self[host].disk));
+        let is_outdated = !self.is_recovering_unconverted(host)
+            && self.strict.as_ref().is_some_and(|it| !it.vm.newest.is_subset(&self[host].disk));
         match other {
             Some(_) if self.is_misled() => self.audit.mark(Mark::RanTwice),
             Some(other) => self.fail(Rule::OneInstance, format!("{host:?} beside {other:?}")),

@@ -119,13 +119,24 @@ impl World {
     }
 
     /// Under the released rules, `--declare-dead` ends a handover at once, and records no takeover.
-    pub(super) fn note_declaration(&mut self, host: Name) {
+    /// So they report a copy that it resumes as arrived, even if its source has run on.
+    /// Nor do they ask whether that source could start the VM after a boot.
+    pub(super) fn note_declaration(&mut self, host: Name, dead: Name) {
         if self.is_unconverted(host) {
+            if self[host].asks(|node| node.arrivals().get(self.vm()).is_some()) {
+                self.audit.note_arrival(dead, host);
+                self.judge_unconverted(&[dead]);
+            }
             self.rules().vm.newest.clear();
             self.rules().spec.last = None;
         } else {
             self[host].strict.is_ordered = true;
         }
+    }
+
+    /// The released rules resume a migration's copy for `recover` before they record that takeover.
+    pub(super) fn is_recovering_unconverted(&mut self, host: Name) -> bool {
+        self.is_unconverted(host) && self[host].strict.is_ordered && self[host].recovering.is_some()
     }
 
     /// Does what the specification's `Take` does for a migration, if its guest runs on the newest disk.

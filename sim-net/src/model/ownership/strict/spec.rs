@@ -140,6 +140,10 @@ impl Spec {
         self.host(host).is_unaware = true;
     }
 
+    pub(super) fn is_unaware(&self, host: Name) -> bool {
+        self.hosts.get(&host).is_some_and(|it| it.is_unaware)
+    }
+
     /// The host has kept its permit, although an operator has excused it.
     pub(super) fn undo_lapse(&mut self, host: Name) {
         let one = self.host(host);

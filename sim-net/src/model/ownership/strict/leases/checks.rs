@@ -183,7 +183,8 @@ impl World {
 
     /// A takeover by `host` relies on the lapse of another.
     pub(in super::super) fn note_excused_by_lapse(&mut self, host: Name, lapsed: Name) {
-        let is_open = self[lapsed].asks(|it| it.is_suspended(self.vm()));
+        let is_open =
+            self[lapsed].asks(|it| it.is_suspended(self.vm())) || self.spec().is_unaware(lapsed);
         self.at_mut(lapsed).watch.is_confirmed_off |= is_open && !self.is_unattended(host);
     }
 
