@@ -327,9 +327,13 @@ impl Holder {
         Wishes { lease: self.timing().lease, promises, ..Wishes::default() }
     }
 
+    /// A host that has yet to get a promise releases it for any passing obstacle, and would take that back a moment later.
     fn is_released(&self, promise: &Promise) -> bool {
-        let released = self.memory.contacts.get(&promise.taker).and_then(|it| it.released.as_ref());
-        released.is_some_and(|(_, vms)| vms.contains(&promise.vm))
+        self.memory.contacts.get(&promise.taker).is_some_and(|it| {
+            let is_new =
+                self.current.offered.contains(promise) && it.unacknowledged.contains(&promise.vm);
+            !is_new && it.released.as_ref().is_some_and(|(_, vms)| vms.contains(&promise.vm))
+        })
     }
 
     fn should_offer(&self, now: Instant, promise: &Promise) -> bool {
@@ -454,5 +458,55 @@ impl Holder {
                 .filter_map(|(vm, it)| Some((*vm, self.suspension(now, it)?)))
                 .collect(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::terms::Release, *};
+
+    const LEASE: Duration = Duration::from_secs(30);
+    const PROMISE: Promise = Promise { vm: VmId([1; 16]), taker: NodeId(1), arbiter: NodeId(2) };
+
+    fn review(holder: &mut Holder, now: Instant) -> Version {
+        holder.review(now, Some(LEASE / 3), &[PROMISE.vm].into());
+        holder.set_stored(holder.current.clone());
+        holder.take_due(now);
+        holder.current.version
+    }
+
+    fn grant(holder: &mut Holder, now: Instant, from: NodeId, version: Version, vms: &[VmId]) {
+        let release = Release { age: Duration::ZERO, vms: vms.iter().copied().collect() };
+        let releases = [(PROMISE.taker, release)].into();
+        let grant = Grant { has_lost_arbiter: false, session: None, releases };
+        holder.granted(now, from, (version, now), grant);
+    }
+
+    #[test]
+    fn a_release_ends_only_a_promise_that_its_host_has_acknowledged() {
+        let mut holder = Holder::new(Promises::new(1), Memory::default());
+        let wishes = Wishes {
+            lease: LEASE,
+            arbiter: Some(PROMISE.arbiter),
+            takers: [PROMISE.taker].into(),
+            promises: [(PROMISE, Duration::MAX)].into(),
+            owned: [PROMISE.vm].into(),
+            ..Wishes::default()
+        };
+        let at = |ms| Instant::default() + LEASE + Duration::from_millis(ms);
+        holder.wish(at(0), wishes, &[PROMISE.vm].into());
+        let first = review(&mut holder, at(0));
+        for grantor in PROMISE.grantors() {
+            grant(&mut holder, at(0), grantor, first, &[]);
+        }
+        let offer = review(&mut holder, at(1));
+        assert!(holder.current.offered.contains(&PROMISE));
+
+        grant(&mut holder, at(1), PROMISE.arbiter, offer, &[PROMISE.vm]);
+        assert_eq!(review(&mut holder, at(2)), offer);
+
+        grant(&mut holder, at(2), PROMISE.taker, offer, &[PROMISE.vm]);
+        review(&mut holder, at(3));
+        assert!(holder.current.offered.is_empty());
     }
 }
