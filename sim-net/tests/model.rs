@@ -449,7 +449,10 @@ fn lease_walks_hold_and_reach_every_kind_of_failover() {
     let promises_that_never_arrive = [1224061];
     let armed_but_not_recovered = [713004, 757865, 778853, 924329];
     let found = [
-        &[5587, 8074, 16093, 321425, 349111, 392268, 682575, 699554, 723489, 901314, 1354377][..],
+        &[
+            5587, 8074, 16093, 321425, 349111, 392268, 682575, 699554, 723489, 901314, 1354377,
+            1437435,
+        ][..],
         &armed_but_not_recovered,
         &migrations_of_hosts_without_a_lease,
         &conflicts_without_a_lease,

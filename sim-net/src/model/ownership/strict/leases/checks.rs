@@ -221,6 +221,11 @@ impl World {
     /// Call it before the takeover counts as done.
     pub(in super::super) fn check_takeover(&mut self, host: Name, step: &Step) {
         if !self.is_unattended(host) {
+            // An operator may take the VM without a host that has recovered it unseen. Later failovers follow that choice.
+            let last = self.any_leases().and_then(|it| it.history.takeover);
+            if self[host].strict.is_ordered && last.is_some_and(|it| !self.spec().knows(host, it)) {
+                self.leases_mut().history.takeover = None;
+            }
             return;
         }
         let is_vouched = self.at(host).watch.is_vouched;
