@@ -58,8 +58,9 @@ impl Blueprint {
         Self { xml: wrap(domain, &content), ..trial }
     }
 
+    /// AppArmor's helper reads a disk here only if its name ends like an image's.
     fn file(&mut self, bytes: u64) -> String {
-        let path = format!("{NVRAM_DIRECTORY}/{NAME}.{}", self.files.len());
+        let path = format!("{NVRAM_DIRECTORY}/{NAME}.{}.img", self.files.len());
         self.files.push((path.clone(), bytes));
         path
     }
