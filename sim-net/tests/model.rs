@@ -446,18 +446,17 @@ fn lease_walks_hold_and_reach_every_kind_of_failover() {
     let migrations_of_hosts_without_a_lease = [689391, 713251, 722971, 911600, 913845, 1017830];
     let conflicts_without_a_lease = [1016666, 1046489];
     let promises_that_outlive_their_daemon = [700054, 751465];
+    let failovers_beside_operators = [1437435, 1467577, 1478175];
     let promises_that_never_arrive = [1224061];
     let armed_but_not_recovered = [713004, 757865, 778853, 924329];
     let found = [
-        &[
-            5587, 8074, 16093, 321425, 349111, 392268, 682575, 699554, 723489, 901314, 1354377,
-            1437435,
-        ][..],
+        &[5587, 8074, 16093, 321425, 349111, 392268, 682575, 699554, 723489, 901314, 1354377][..],
         &armed_but_not_recovered,
         &migrations_of_hosts_without_a_lease,
         &conflicts_without_a_lease,
         &promises_that_outlive_their_daemon,
         &promises_that_never_arrive,
+        &failovers_beside_operators,
         &new_arbiters_that_are_down,
         &starts_that_a_stalled_guard_refuses,
     ];

@@ -541,11 +541,15 @@ impl World {
         let is_excused =
             |it: &Name| excused.contains(it) || self[*it].is_removed && !asked.contains(it);
         for other in Vec::from_iter(self.others(host).filter(is_excused)) {
+            self.judge_waiver(host, other);
             if self.has_lapsed(other) {
                 self.note_excused_by_lapse(host, other);
             } else if self.is_in_use(other)
                 || self.is_left_behind(other) && self[other].recovering.is_some()
             {
+                if self.has_waived_falsely(other) {
+                    continue;
+                }
                 return self.note_false_excuse(host, "an excused host is busy");
             }
         }

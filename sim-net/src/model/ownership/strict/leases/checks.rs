@@ -42,6 +42,8 @@ pub(super) struct Watch {
     has_promised: bool,
     /// Whether an operator has confirmed that it will not run the VM, during a lapse that is not final.
     pub(super) is_confirmed_off: bool,
+    /// Whether its operator has excused a host that could still fail the VM over.
+    has_waived_falsely: bool,
     stage: String,
 }
 
@@ -179,6 +181,21 @@ impl World {
         }
         self.audit.mark(Mark::ExcusedAlive);
         true
+    }
+
+    /// An operator who excuses a host confirms that it will not fail the VM over. A daemon can still take a host for
+    /// unreachable that the operator already reaches.
+    pub(in super::super) fn judge_waiver(&mut self, host: Name, excused: Name) {
+        let is_waived = self.has_leases() && self[host].strict.unfencing.is_some();
+        if is_waived && self.could_act_unattended(excused) {
+            self.at_mut(host).watch.has_waived_falsely = true;
+            self.mislead("an excused host could fail the VM over");
+        }
+    }
+
+    /// Whether a host is busy without a lease because of that. It counts until the world has healed.
+    pub(in super::super) fn has_waived_falsely(&self, host: Name) -> bool {
+        self.has_leases() && self.at(host).watch.has_waived_falsely && self.is_misled()
     }
 
     /// A takeover by `host` relies on the lapse of another.
