@@ -193,7 +193,7 @@ impl World {
         }
     }
 
-    /// Whether a host is busy without a lease because of that. It counts until the world has healed.
+    /// Whether a host is busy without a lease because of that. It counts only while a confirmation is false.
     pub(in super::super) fn has_waived_falsely(&self, host: Name) -> bool {
         self.has_leases() && self.at(host).watch.has_waived_falsely && self.is_misled()
     }
