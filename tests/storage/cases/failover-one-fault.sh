@@ -55,4 +55,17 @@ stops
 boot_host a1
 starts
 expect_history off 'start a1, stop a1'
+
+echo '== a host that is alone with a VM that has migrated there says why it is off, and that it may be failing over'
+lab wan heal
+lifeboat failover resume
+await_armed db a1 b1
+lifeboat evacuate --from A --to B --vm db --yes
+await_armed db b1 a1
+isolate B
+eventually says b1 status 'tostring | test("db is held")'
+eventually says b1 failover '.vms[] | select(.name == "db") | .problem | tostring | test("[(]a1[)].*may recover it")'
+eventually expect_output 'shut off' virsh_at b1 domstate db
+eventually says b1 vms 'any(.name == "db" and .host == "b1" and (tostring | test("shut.off")))'
+says b1 status '[.evacuations[].fallen[]] == []'
 for host in a1 b1; do expect_resets $host 0; done

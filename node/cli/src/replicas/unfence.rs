@@ -250,8 +250,8 @@ async fn stays_unrecovered(daemon: Option<&Daemon>, vms: &[Release]) -> Option<S
     let names = Vec::from_iter(vms.iter().map(|it| &it.name).filter(may_fail_over));
     (!names.is_empty()).then(|| {
         format!(
-            "No other host has recovered these VMs by unattended failover, and none will. That holds if the \
-             recovering host or the arbiter is off: {}",
+            "No other host has recovered these VMs by unattended failover, and none will: {}. That holds if the \
+             recovering host or the arbiter has been off since before they stopped here.",
             list(names)
         )
     })

@@ -10,7 +10,7 @@ use lifeboat_protocol::{
     ownership::Recovery,
     restart::Stopped,
     savings::Savings,
-    view::{EvacuationView, LinkView, NodeView, VmView},
+    view::{EvacuationView, Fall, Fallen, LinkView, NodeView, VmView},
     vm::{Outcome, RunState},
 };
 
@@ -69,6 +69,13 @@ impl<'a> Reporter<'a> {
         covered.map(|node| node.name.clone()).collect()
     }
 
+    /// Whether a VM is off because this host keeps it from starting. That is reported with its own cause and command.
+    fn holds(&self, vm: &Fallen) -> bool {
+        vm.fall == Fall::ShutOff
+            && vm.hosts.contains(&self.config.name)
+            && !self.node.may_start(clock::now(), vm.outcome.vm)
+    }
+
     pub(super) fn evacuation_info(&self, view: EvacuationView) -> EvacuationInfo {
         // What the hosts tell of their queues belongs to what empties them now.
         let current = view.state == State::Active;
@@ -92,7 +99,7 @@ impl<'a> Reporter<'a> {
             vms_not_heard: of_now(view.not_heard),
             vms_arrived: view.arrived,
             ended: view.ended.into_iter().map(moved_info).collect(),
-            fallen: view.fallen.into_iter().map(fallen_info).collect(),
+            fallen: view.fallen.into_iter().filter(|it| !self.holds(it)).map(fallen_info).collect(),
             gone: view.gone.into_iter().map(|gone| gone_info(gone, self.config)).collect(),
             bytes_left: if current { view.bytes_left } else { 0 },
             silent: view.silent,

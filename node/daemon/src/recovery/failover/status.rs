@@ -8,7 +8,7 @@ use std::{
 use futures::future::join_all;
 use lifeboat_protocol::{
     Node, NodeId, VmId,
-    failover::{Obstacle, Stage},
+    failover::{Obstacle, Stage, View},
     leases::OptIn,
     ownership::Progress,
 };
@@ -42,7 +42,31 @@ fn unarmed(why: impl std::fmt::Display) -> (State, Option<Problem>) {
     (State::Unarmed, Some(problem!(FailoverUnarmed, "its failover is not armed: {why}")))
 }
 
-fn describe(node: &Node, vm: VmId, choice: &OptIn) -> FailoverVm {
+/// For a VM that no host has reported on. Such a host may be beyond a cut, and recovering the VM right now.
+fn unconfirmed(node: &Node, failover: &View, choice: &OptIn) -> (State, Option<Problem>) {
+    let hosts =
+        Vec::from_iter(failover.takers.iter().map(|it| node.directory().name(*it))).join(", ");
+    if hosts.is_empty() {
+        return unarmed("no other host could recover it; see `lifeboat replicas`");
+    }
+    let may_be_leased = match failover.owner == Some(node.id()) {
+        true => node.lease_report().promises.iter().any(|it| it.vm == failover.vm),
+        false => choice.uses_leases && !choice.reports_only,
+    };
+    let warning = match may_be_leased {
+        true => ", and may recover it unattended if only the links are down",
+        false => "",
+    };
+    let problem = problem!(
+        FailoverUnarmed,
+        "its failover cannot be confirmed: its recovering host ({hosts}) does not answer{warning}; run `lifeboat \
+         failover` there, or check its daemon and the link to it"
+    );
+    (State::Unarmed, Some(problem))
+}
+
+fn describe(node: &Node, failover: &View) -> FailoverVm {
+    let (vm, choice) = (failover.vm, &node.failover_settings().vms[&failover.vm]);
     let view = node.owner_view(vm);
     let host = view.as_ref().and_then(|it| Some(it.owners.first()?.0.clone()));
     let is_being_defined =
@@ -51,9 +75,7 @@ fn describe(node: &Node, vm: VmId, choice: &OptIn) -> FailoverVm {
         true => (State::Paused, None),
         false if host.is_none() && is_being_defined => (State::Recovering, None),
         false if host.is_none() => unarmed(NO_OWNER),
-        false => unarmed(
-            "no reachable host could recover it; check the link to the host of its replica, and `lifeboat replicas`",
-        ),
+        false => unconfirmed(node, failover, choice),
     };
     FailoverVm {
         id: vm.to_string(),
@@ -95,6 +117,9 @@ fn state(vm: &FailoverVm, stage: Stage, lost: Option<&Lost>) -> (State, Option<P
             waits(&format_args!("{why}; {failure}"))
         }
         Stage::Lost(Some(_)) if fencing.is_some() => works(None),
+        Stage::Lost(Some(Obstacle::NoPromise(host))) => waits(&format_args!(
+            "{host} was not bound to a lease for it, as after a time without an armed failover, so it may still run there"
+        )),
         Stage::Lost(Some(why)) => waits(&why),
         _ => works(None),
     }
@@ -112,7 +137,7 @@ pub(super) async fn own_vms(recovery: &Recovery) -> Vec<(VmId, FailoverVm)> {
             None => it.owner == Some(node.id()) && it.takers.is_disjoint(&reachable),
         });
         Vec::from_iter(own.map(|it| {
-            let mut vm = describe(node, it.vm, &node.failover_settings().vms[&it.vm]);
+            let mut vm = describe(node, &it);
             vm.to = it.stage.as_ref().map(|_| node.directory().name(node.id()));
             (it.vm, vm, it.stage)
         }))
@@ -175,8 +200,8 @@ pub(crate) async fn answer(
     FailoverRequest::Failover { tests_agents, always }: FailoverRequest,
 ) -> Failovers {
     let failover = recovery.failover().setup().failover;
-    let list = |node: &Node, _| {
-        Vec::from_iter(node.failover_settings().vms.iter().map(|(vm, it)| describe(node, *vm, it)))
+    let list = |node: &Node, now| {
+        Vec::from_iter(node.failover_views(now).iter().map(|it| describe(node, it)))
     };
     let mut all = Failovers {
         arbiter: failover.arbiter.map(|it| it.address.to_string()),
