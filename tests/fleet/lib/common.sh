@@ -59,3 +59,27 @@ lab_down() {
     fi
     lab down
 }
+
+remove_shaping() {
+    local port wan=(nsenter --target "$(<"$LIFEBOAT_LAB_DIR/wan-pid")" --net --)
+    "${wan[@]}" iptables-legacy -w -F FORWARD
+    for port in u-A u-B w-A w-B; do "${wan[@]}" tc qdisc del dev "$port" root; done
+}
+
+# What the sites have sent each other. The interfaces count it without shaping too.
+wan_bytes() {
+    nsenter --target "$(<"$LIFEBOAT_LAB_DIR/wan-pid")" --net -- ip -json -statistics link show |
+        jq 'map(select(.ifname | test("^u-[AB]$")).stats64.tx.bytes) | add'
+}
+
+# Counters as JSON. CPU time is that of all processes of the hosts, including those that have ended.
+counters() {
+    local host
+    for host in "${HOSTS[@]}"; do
+        cat "/proc/$(<"$(host_path "$host" /pid)")"/root/proc/[0-9]*/stat 2>/dev/null || true
+    done | awk -v hz="$(getconf CLK_TCK)" -v program="$(basename "$LB" | cut -c -15)" \
+        -v wan="$(wan_bytes)" '
+        { ours = index($0, "(" program ")") || /\((lifeboat|exe)/; sub(/.*\) /, ""); ticks = $12 + $13 + $14 + $15 }
+        { all += ticks; lifeboat += ours * ticks }
+        END { printf "{\"wan\":%s,\"cpu\":%.2f,\"lifeboat\":%.2f}\n", wan, all / hz, lifeboat / hz }'
+}

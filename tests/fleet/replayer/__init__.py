@@ -1,0 +1,1 @@
+"""Replays recorded guests through real daemons and carriers, without QEMU's cost. See tests/fleet/replay."""
