@@ -25,6 +25,7 @@ use tokio::{
 use crate::{
     Patience,
     clock::now_ns,
+    compression::Workers,
     control::{
         AcceptMove, Channel, CloseReason, Event, LinkStatus, OpenMove, PeerStatus, Report, SetMove,
         SetShare, Status, Usage,
@@ -47,6 +48,8 @@ const EVENTS_KEPT: usize = 1024;
 const KEEP_CLOSED_NS: u64 = 600_000_000_000;
 /// How long the cache stays after the last incoming move is forgotten.
 const CACHE_EXPIRES: Duration = Duration::from_secs(300);
+/// The indexes of copied disks get this fraction of the cache's size, on top of it.
+const COPIED_DISKS_DIVISOR: u64 = 8;
 
 /// Why an order was not carried out; nothing has changed then.
 #[derive(Debug, Error)]
@@ -113,6 +116,9 @@ impl Carrier {
             asked_ns: Arc::default(),
             startup: Arc::default(),
             cache: Arc::default(),
+            offers: Arc::default(),
+            copied_disks: Arc::default(),
+            workers: Workers::default(),
         };
         Arc::new(Self {
             identity,
@@ -258,14 +264,16 @@ impl Carrier {
     pub(crate) fn set_cache_limit(&self, bytes: u64) {
         let cache = self.around.cache.clone();
         cache.set_limit(bytes);
+        self.around.copied_disks.set_limit(bytes / COPIED_DISKS_DIVISOR);
         tokio::task::spawn_blocking(move || cache.shrink_to(cache.limit_bytes()));
     }
 
-    /// Empties the cache whenever no migration has come in for a while, in case no daemon does.
-    pub(crate) async fn expire_cache(&self) {
+    /// Frees unused buffers. Also empties the cache whenever no migration has come in for a while, in case no daemon does.
+    pub(crate) async fn free_unused_memory(&self) {
         let mut last_incoming = Instant::now();
         loop {
             sleep(CACHE_EXPIRES / 10).await;
+            crate::buffer::free_unused();
             // Closed moves count while they are remembered, so that a short one is not missed.
             if self.remembered_moves().values().any(|mv| !mv.is_source()) {
                 last_incoming = Instant::now();

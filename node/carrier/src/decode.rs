@@ -3,9 +3,10 @@
 use std::io;
 
 use crate::{
+    buffer::Buffer,
     checksum::Checksum,
+    compression::Decompressor,
     dedup::{Assembler, Cache, Invalid, PageSet, Supplied},
-    squeeze::Expander,
     wire::{Frame, Kind},
 };
 
@@ -13,7 +14,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) enum Decoded {
     /// The next bytes of the substream.
-    Block(Vec<u8>),
+    Block(Buffer),
     /// The payload of the reply to an offer.
     Reply(Vec<u8>),
 }
@@ -21,7 +22,7 @@ pub(crate) enum Decoded {
 /// The receiving state of one substream.
 #[derive(Default)]
 pub(crate) struct Decoder {
-    expander: Expander,
+    decompressor: Decompressor,
     assembler: Assembler,
     checksum: Checksum,
     supplied: Supplied,
@@ -51,11 +52,11 @@ impl Decoder {
             }
             Kind::Patch => {
                 let (left_out, rest) = PageSet::decode(&payload).map_err(invalid)?;
-                let expanded = self.expander.expand(header.form, rest, raw_len)?;
-                let rest = expanded.as_deref().unwrap_or(rest);
+                let raw = self.decompressor.decompress(header.form, rest, raw_len)?;
+                let rest = raw.as_deref().unwrap_or(rest);
                 self.assembler.patch(left_out, rest, cache).map_err(invalid)?
             }
-            _ => self.expander.expand(header.form, &payload, raw_len)?.unwrap_or(payload),
+            _ => self.decompressor.decompress(header.form, &payload, raw_len)?.unwrap_or(payload),
         };
         self.checksum = self.checksum.after(&block);
         if header.checked && expected != self.checksum.encode() {
@@ -71,21 +72,18 @@ impl Decoder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{dedup::Backlog, wire::Header};
+    use crate::dedup::Backlog;
 
     /// How many of three blocks are delivered after a fault.
     fn delivered(fault: fn(&mut Vec<Vec<u8>>)) -> usize {
         let (mut backlog, mut decoder) = (Backlog::default(), Decoder::default());
         let mut frames = Vec::from_iter((0..3).map(|byte| {
             backlog.push(vec![byte; 100], &[]);
-            backlog.pop().unwrap().frame(1, None, true)
+            backlog.pop().unwrap().into_frame(1, None, true).to_vec()
         }));
         fault(&mut frames);
-        let passes = |frame: &&Vec<u8>| {
-            let (header, payload) = frame.split_first_chunk().unwrap();
-            let frame = Frame { header: Header::decode(header).unwrap(), payload: payload.into() };
-            decoder.decode(frame, &Cache::default()).is_ok()
-        };
+        let passes =
+            |frame: &&Vec<u8>| decoder.decode(Frame::decode(frame), &Cache::default()).is_ok();
         frames.iter().take_while(passes).count()
     }
 

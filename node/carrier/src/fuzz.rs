@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use futures::FutureExt;
 
 use crate::{
-    control::{CloseReason, Compress, Line, Lines, fuzz_line, fuzz_seeds},
+    buffer::Buffer,
+    compression::StreamCompressor,
+    control::{CloseReason, Line, Lines, fuzz_line, fuzz_seeds},
     decode::{Decoded, Decoder},
     dedup::{Backlog, Cache, Finder, PAGE},
-    squeeze::Squeezer,
     stripe::{Credit, Inbound, Outbound, Pool},
     wire::{self, Form, Frame, Header, Kind, MAX_BLOCK, control_frame, sequenced_frame},
 };
@@ -23,13 +24,13 @@ use crate::{
 pub fn frames(mut bytes: &[u8]) {
     let mut end = End { cache: Cache::with_segments_of(1), ..End::default() };
     end.cache.set_limit(3 * PAGE as u64);
-    (0..3).for_each(|_| end.outbound.push(vec![0; Header::LENGTH], 0, false));
+    (0..3).for_each(|_| end.outbound.push(Buffer::zeroed(Header::LENGTH), 0, false));
     while let Some((head, rest)) = bytes.split_first_chunk::<{ Header::LENGTH }>() {
         let Ok(header) = Header::decode(head) else { return };
         assert_eq!(header.encode(), *head, "a header is written as it was read");
         let Some((payload, rest)) = rest.split_at_checked(header.wire_len as usize) else { return };
         bytes = rest;
-        if !end.take(Frame { header, payload: payload.to_vec() }) {
+        if !end.take(Frame { header, payload: payload.into() }) {
             return;
         }
     }
@@ -98,7 +99,7 @@ impl End {
             }
             Kind::Data | Kind::Offer | Kind::Patch => {
                 let Some((credit, decoder)) = self.substreams.get_mut(&number) else { return true };
-                if !credit.admit(&header) {
+                if !credit.admit(&header, &mut self.pool) {
                     return false;
                 }
                 let Ok(decoded) = decoder.decode(frame, &self.cache) else { return false };
@@ -144,17 +145,15 @@ pub fn pages(bytes: &[u8]) {
 }
 
 /// The frames of a stream that is read `size` bytes at a time, and what the destination makes of them.
-fn transfer(stream: &[u8], size: usize) -> (Vec<Vec<u8>>, Vec<u8>) {
+fn transfer(stream: &[u8], size: usize) -> (Vec<Buffer>, Vec<u8>) {
     let cache = Cache::with_segments_of(1);
     cache.set_limit(3 * PAGE as u64);
     let (mut finder, mut backlog, mut decoder) =
         (Finder::default(), Backlog::default(), Decoder::default());
-    let mut squeezer = Squeezer::new(Compress::Always);
+    let mut compressor = StreamCompressor::default();
     let (mut frames, mut decoded) = (Vec::new(), Vec::new());
-    let mut deliver = |encoded: Vec<u8>| {
-        let (header, payload) = encoded.split_first_chunk().expect("a frame has a header");
-        let header = Header::decode(header).expect("the header is valid");
-        let frame = Frame { header, payload: payload.to_vec() };
+    let mut deliver = |encoded: Buffer| {
+        let frame = Frame::decode(&encoded);
         frames.push(encoded);
         decoder.decode(frame, &cache).expect("the frame is valid")
     };
@@ -168,16 +167,15 @@ fn transfer(stream: &[u8], size: usize) -> (Vec<Vec<u8>>, Vec<u8>) {
             continue;
         }
         if let Some(offer) = backlog.push(block, &found.pages) {
-            let offer = sequenced_frame(Kind::Offer, 1, found.scanned, Form::Raw, &[&offer]);
+            let offer = sequenced_frame(Kind::Offer, 1, found.scanned, Form::Raw, &offer);
             let Decoded::Reply(reply) = deliver(offer) else { panic!("an offer gets a reply") };
             backlog.answer(&reply).expect("the reply is valid");
         }
         let block = backlog.pop().expect("the block is answered");
-        let form = if block.bytes.is_empty() { Form::Raw } else { Form::Stream };
-        let packed = squeezer.squeeze(&block.bytes, form);
-        let frame = block.frame(1, packed.as_deref().map(|packed| (form, packed)), true);
+        let packed = (!block.bytes.is_empty()).then(|| compressor.compress(&block.bytes)).flatten();
+        let frame = block.into_frame(1, packed.map(|packed| (Form::Stream, packed)), true);
         let Decoded::Block(bytes) = deliver(frame) else { panic!("a block is decoded") };
-        decoded.extend(bytes);
+        decoded.extend_from_slice(&bytes);
     }
     (frames, decoded)
 }
@@ -211,10 +209,10 @@ pub fn seeds() -> Seeds {
     let text = b"abcd".repeat(100);
     let packed = zstd::bulk::compress(&text, 1).expect("zstd starts");
     let mut blocks = vec![
-        sequenced_frame(Kind::Open, 1, 0, Form::Raw, &[b"memory"]),
-        sequenced_frame(Kind::Data, 1, 9, Form::Raw, &[b"raw bytes"]),
-        sequenced_frame(Kind::Data, 1, text.len(), Form::Block, &[&packed]),
-        sequenced_frame(Kind::Reply, 1, 0, Form::Raw, &[&[1; 40]]),
+        sequenced_frame(Kind::Open, 1, 0, Form::Raw, b"memory"),
+        sequenced_frame(Kind::Data, 1, 9, Form::Raw, b"raw bytes"),
+        sequenced_frame(Kind::Data, 1, text.len(), Form::Block, &packed),
+        sequenced_frame(Kind::Reply, 1, 0, Form::Raw, &[1; 40]),
     ];
     let [memory, ..] = streams(&[0xff; PAGE]);
     blocks.extend(transfer(&memory, PAGE + 100).0);
@@ -222,7 +220,7 @@ pub fn seeds() -> Seeds {
     let mut frames = Vec::new();
     for (number, mut block) in (0..).zip(blocks) {
         wire::stamp(&mut block, number);
-        frames.extend(block);
+        frames.extend_from_slice(&block);
     }
     for kind in [Kind::Ack, Kind::Credit, Kind::Window, Kind::Ping, Kind::Pong] {
         frames.extend(control_frame(kind, 1, 1 << 20, &[]));

@@ -14,7 +14,8 @@
 //! | `pace` | the budget of each link |
 //! | `dedup` | pages that the destination already has, without I/O |
 //! | `disk_pages` | pages that are in the arriving VM's images |
-//! | `squeeze`, `speed` | compression when it pays |
+//! | `compression` | zstd, as strong as keeps the link busy |
+//! | `buffer` | reused memory for blocks and frames |
 //! | `decode`, `checksum` | from frames back to bytes, which are verified |
 //! | `moves` | the moves: tasks around all this |
 //! | `endpoint`, `selinux` | the hypervisor's sockets: links, credentials and labels |
@@ -27,9 +28,11 @@
 //! reaches only sockets of a move that both daemons agreed on; no input of a peer makes it panic.
 
 pub mod broker;
+mod buffer;
 mod carrier;
 mod checksum;
 mod clock;
+mod compression;
 mod config;
 mod control;
 mod decode;
@@ -46,8 +49,8 @@ mod priority;
 mod relay;
 mod selinux;
 mod socket;
-mod speed;
-mod squeeze;
+#[cfg(test)]
+mod stages;
 mod stripe;
 mod tls;
 mod wire;
@@ -106,7 +109,7 @@ pub async fn run_with(
     let ended = tokio::select! {
         () = port::serve(carrier.clone(), hosts, relay, members) => "port",
         () = control::serve(carrier.clone(), daemons) => "control socket",
-        () = carrier.expire_cache() => "cache expiry",
+        () = carrier.free_unused_memory() => "cache expiry",
     };
     anyhow::bail!("the carrier stops, because a bug has ended its task `{ended}`")
 }

@@ -55,7 +55,7 @@ service_vm() { # HOST NAME GUEST MIB DISK KERNEL_ARGUMENTS [DEVICE_XML]
 <cmdline>console=ttyS0 quiet cryptomgr.notests $6</cmdline></os>
 <devices><controller type='usb' model='none'/><memballoon model='none'/>
 <serial type='file'><source path='/var/log/libvirt/console/$2.log' append='on'/></serial>
-<disk type='file' device='disk'><driver type='qcow2' cache='none'/><source file='$5'/><target dev='vda' bus='virtio'/></disk>
+<disk type='file' device='disk'><driver type='${5##*.}' cache='none'/><source file='$5'/><target dev='vda' bus='virtio'/></disk>
 ${7:-}</devices></domain>
 XML
     virsh_at "$1" start "$2"

@@ -6,21 +6,15 @@ use super::{
     Cache, PAGE,
     messages::{Entry, Fingerprint, Invalid, PageSet, Reply},
 };
+use crate::buffer::Buffer;
 
 /// Pages that were read from disks for one offer.
 pub(crate) type Supplied = BTreeMap<Fingerprint, Vec<u8>>;
 
-/// The pages of an offer that the cache lacks. None, if the offer is invalid.
-pub(crate) fn uncached(payload: &[u8], length: usize, cache: &Cache) -> Vec<Fingerprint> {
-    let all =
-        Entry::decode_all(payload, length).unwrap_or_default().into_iter().map(|it| it.fingerprint);
-    all.filter(|it| !cache.contains(*it)).collect()
-}
-
 /// A block that waits for its patch. Its cached pages are in place.
 #[derive(Debug)]
 struct Partial {
-    bytes: Vec<u8>,
+    bytes: Buffer,
     entries: Vec<Entry>,
     cached: PageSet,
 }
@@ -39,7 +33,7 @@ impl Assembler {
         supplied: &Supplied,
     ) -> Result<Vec<u8>, Invalid> {
         let entries = Entry::decode_all(payload, length)?;
-        let mut bytes = vec![0; length];
+        let mut bytes = Buffer::zeroed(length);
         let reply = Reply::new(entries.iter().enumerate().filter_map(|(index, entry)| {
             let page = &mut bytes[entry.offset..][..PAGE];
             let hash = cache.read(entry.fingerprint, page).or_else(|| {
@@ -58,7 +52,7 @@ impl Assembler {
         left_out: PageSet,
         mut rest: &[u8],
         cache: &Cache,
-    ) -> Result<Vec<u8>, Invalid> {
+    ) -> Result<Buffer, Invalid> {
         let Partial { mut bytes, entries, cached } = self.0.pop_front().ok_or(Invalid("patch"))?;
         if !left_out.is_subset(cached) || left_out.bytes() + rest.len() != bytes.len() {
             return Err(Invalid("patch"));

@@ -9,6 +9,7 @@ use super::{
     messages::{Entry, Fingerprint, Invalid, PageSet, Reply},
 };
 use crate::{
+    buffer::Buffer,
     checksum::Checksum,
     wire::{Form, Kind, checked_frame},
 };
@@ -23,7 +24,7 @@ const LEAST_COST_DIVISOR: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Block {
     /// Without the pages that are left out.
-    pub(crate) bytes: Vec<u8>,
+    pub(crate) bytes: Buffer,
     /// The pages left out, if the block was offered.
     left_out: Option<PageSet>,
     checksum: Checksum,
@@ -31,20 +32,22 @@ pub(crate) struct Block {
 
 impl Block {
     /// Its frame, with its bytes as they are or `packed`.
-    pub(crate) fn frame(
-        &self,
+    pub(crate) fn into_frame(
+        self,
         substream: u32,
-        packed: Option<(Form, &[u8])>,
+        packed: Option<(Form, Buffer)>,
         checked: bool,
-    ) -> Vec<u8> {
-        let (form, bytes) = packed.unwrap_or((Form::Raw, &self.bytes));
+    ) -> Buffer {
         let (raw_len, checksum) = (self.bytes.len(), checked.then_some(self.checksum));
-        match self.left_out.map(PageSet::encode) {
+        let (form, mut payload) = packed.unwrap_or((Form::Raw, self.bytes));
+        let kind = match self.left_out {
             Some(pages) => {
-                checked_frame(Kind::Patch, substream, raw_len, form, &[&pages, bytes], checksum)
+                payload.prepend(&pages.encode());
+                Kind::Patch
             }
-            None => checked_frame(Kind::Data, substream, raw_len, form, &[bytes], checksum),
-        }
+            None => Kind::Data,
+        };
+        checked_frame(kind, substream, raw_len, form, payload, checksum)
     }
 
     pub(crate) fn saved_bytes(&self) -> usize {
@@ -54,7 +57,7 @@ impl Block {
 
 #[derive(Debug)]
 struct Waiting {
-    bytes: Vec<u8>,
+    bytes: Buffer,
     /// Offset and hash of each offered page. Empty for a block that only waits for those before it.
     pages: Vec<(usize, Hash)>,
     checksum: Checksum,
@@ -77,7 +80,8 @@ pub(crate) struct Backlog {
 
 impl Backlog {
     /// Adds a block, and returns the offer to send if there are `pages`: their offsets, in ascending order.
-    pub(crate) fn push(&mut self, bytes: Vec<u8>, pages: &[usize]) -> Option<Vec<u8>> {
+    pub(crate) fn push(&mut self, bytes: impl Into<Buffer>, pages: &[usize]) -> Option<Vec<u8>> {
+        let bytes: Buffer = bytes.into();
         let hashed = |&offset: &usize| (offset, blake3::hash(&bytes[offset..][..PAGE]));
         let pages: Vec<(usize, Hash)> = pages.iter().map(hashed).collect();
         let entry = |(offset, hash): &(usize, Hash)| {
@@ -169,9 +173,10 @@ impl Backlog {
             bytes.copy_within(from..offset, kept);
             (kept, from) = (kept + offset - from, offset + PAGE);
         }
-        bytes.drain(kept..from);
         if from > 0 {
-            bytes.shrink_to_fit();
+            bytes.copy_within(from.., kept);
+            bytes.truncate(bytes.len() - (from - kept));
+            bytes.shrink();
         }
         self.ready_bytes += bytes.len();
         self.ready.push_back(Block { bytes, left_out, checksum });

@@ -90,7 +90,7 @@ impl Cache {
         }
     }
 
-    pub(super) fn contains(&self, fingerprint: Fingerprint) -> bool {
+    pub(crate) fn contains(&self, fingerprint: Fingerprint) -> bool {
         self.store().index.contains_key(&fingerprint)
     }
 
@@ -106,7 +106,7 @@ impl Cache {
     }
 
     /// Keeps a page if there is room. It replaces another with the same key.
-    pub(super) fn write(&self, fingerprint: Fingerprint, page: &[u8]) {
+    pub(crate) fn write(&self, fingerprint: Fingerprint, page: &[u8]) {
         let mut store = self.store();
         let known = store.index.get(&fingerprint).copied();
         if let Some(slot) = known.or_else(|| store.admit(fingerprint, self.limit_bytes())) {

@@ -23,6 +23,8 @@ pub(crate) struct Finder {
 pub(crate) struct Found {
     /// The offsets of its whole pages.
     pub(crate) pages: Vec<usize>,
+    /// In a disk's stream, the number of each of those pages on the disk.
+    pub(crate) disk_pages: Vec<u64>,
     /// How much of it was scanned. The rest begins a page, and must be passed again with what follows it.
     pub(crate) scanned: usize,
     /// Zeros that the stream describes without holding them.
@@ -42,10 +44,12 @@ impl Finder {
             } else if body.pages > 0 {
                 if rest.len() >= PAGE {
                     found.pages.push(found.scanned);
+                    found.disk_pages.extend(body.disk_page);
                 } else if !to_end {
                     break;
                 }
                 body.pages -= 1;
+                body.disk_page = body.disk_page.map(|it| it + 1);
                 body.before = PAGE;
             } else if body.after > 0 {
                 body.before = std::mem::take(&mut body.after);

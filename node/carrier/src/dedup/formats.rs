@@ -13,6 +13,8 @@ pub(super) struct Body {
     pub(super) before: usize,
     pub(super) pages: usize,
     pub(super) after: usize,
+    /// In a write to a disk, the number of its first whole page there.
+    pub(super) disk_page: Option<u64>,
 }
 
 /// What some bytes are.
@@ -174,7 +176,8 @@ fn nbd_request(bytes: &[u8], has_written: &mut bool) -> Parsed {
             *has_written = true;
             let before = length.min((offset.wrapping_neg() % PAGE as u64) as usize);
             let aligned = length - before;
-            Parsed::Header(Body { before, pages: aligned / PAGE, after: aligned % PAGE })
+            let disk_page = Some(offset.div_ceil(PAGE as u64));
+            Parsed::Header(Body { before, pages: aligned / PAGE, after: aligned % PAGE, disk_page })
         }
         // QEMU first zeroes the whole disk, which saves nothing, and then each hole again.
         (WRITE_ZEROES, _) if *has_written => Parsed::Zeros(length),

@@ -24,13 +24,18 @@ const _: () = assert!(MAX_BLOCK <= 1 << OFFSET_BITS && MAX_BLOCK / PAGE <= u64::
 pub(crate) struct Invalid(pub(super) &'static str);
 
 /// The key of a page in the cache. Two pages with the same key only cost a block's savings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Fingerprint(u64);
 
 impl Fingerprint {
     /// Its first 32 bits.
     pub(crate) fn prefix(self) -> u32 {
         (self.0 >> (u32::BITS - OFFSET_BITS)) as u32
+    }
+
+    /// Eight bits that are not in its prefix.
+    pub(crate) fn last_byte(self) -> u8 {
+        self.0 as u8
     }
 
     pub(crate) fn of(hash: &Hash) -> Self {
@@ -41,9 +46,9 @@ impl Fingerprint {
 
 /// One page of an offer.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Entry {
-    pub(super) fingerprint: Fingerprint,
-    pub(super) offset: usize,
+pub(crate) struct Entry {
+    pub(crate) fingerprint: Fingerprint,
+    pub(crate) offset: usize,
 }
 
 impl Entry {
@@ -52,7 +57,7 @@ impl Entry {
     }
 
     /// Reads an offer. Its pages lie within the block and do not overlap.
-    pub(super) fn decode_all(payload: &[u8], block_len: usize) -> Result<Vec<Self>, Invalid> {
+    pub(crate) fn decode_all(payload: &[u8], block_len: usize) -> Result<Vec<Self>, Invalid> {
         let (words, rest) = payload.as_chunks::<ENTRY_BYTES>();
         let decode = |word: &[u8; ENTRY_BYTES]| {
             let word = u64::from_be_bytes(*word);

@@ -18,18 +18,20 @@
 mod assembler;
 mod backlog;
 mod cache;
+mod expected;
 mod finder;
 mod formats;
 mod messages;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use assembler::{Assembler, Supplied, uncached};
+pub(crate) use assembler::{Assembler, Supplied};
 pub(crate) use backlog::{Backlog, Block};
 pub(crate) use cache::Cache;
+pub(crate) use expected::Expected;
 pub(crate) use finder::Finder;
 pub(crate) use messages::{
-    ENTRY_BYTES, Fingerprint, Invalid, MAX_REPLY_BYTES, PAGE_SET_BYTES, PageSet,
+    ENTRY_BYTES, Entry, Fingerprint, Invalid, MAX_REPLY_BYTES, PAGE_SET_BYTES, PageSet,
 };
 
 /// The unit of deduplication: a guest's memory page, and a file system's block.

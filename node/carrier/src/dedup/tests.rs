@@ -6,8 +6,9 @@ use proptest::{collection::vec, prelude::*};
 
 use super::{messages::Fingerprint, *};
 use crate::{
+    buffer::Buffer,
     decode::{Decoded, Decoder},
-    wire::{Form, Frame, Header, Kind, sequenced_frame},
+    wire::{Form, Frame, Kind, sequenced_frame},
 };
 
 fn page(kind: u8) -> Vec<u8> {
@@ -127,7 +128,7 @@ struct Exchange {
     decoder: Decoder,
     read: usize,
     scanned: usize,
-    frames: VecDeque<Vec<u8>>,
+    frames: VecDeque<Buffer>,
     replies: VecDeque<Vec<u8>>,
     saved: usize,
     output: Vec<u8>,
@@ -180,24 +181,21 @@ impl Exchange {
                         0,
                         found.scanned,
                         Form::Raw,
-                        &[&offer],
+                        &offer,
                     ));
                 }
             }
             Step::Send => {
                 if let Some(block) = self.backlog.pop() {
                     self.saved += block.saved_bytes();
-                    self.frames.push_back(block.frame(0, None, true));
+                    self.frames.push_back(block.into_frame(0, None, true));
                 }
             }
             Step::Deliver => {
                 let Some(frame) = self.frames.pop_front() else { return };
-                let (header, payload) = frame.split_first_chunk().unwrap();
-                let frame =
-                    Frame { header: Header::decode(header).unwrap(), payload: payload.into() };
-                match self.decoder.decode(frame, cache).unwrap() {
+                match self.decoder.decode(Frame::decode(&frame), cache).unwrap() {
                     Decoded::Reply(reply) => self.replies.push_back(reply),
-                    Decoded::Block(bytes) => self.output.extend(bytes),
+                    Decoded::Block(bytes) => self.output.extend_from_slice(&bytes),
                 }
             }
             Step::Answer => {
@@ -303,7 +301,7 @@ fn another_page_with_the_same_fingerprint_is_not_used() {
     let mut backlog = Backlog::default();
     backlog.push(page(1), &[0]).unwrap();
     backlog.answer(&messages::Reply::new([(0, blake3::hash(&page(2)))]).encode()).unwrap();
-    assert!(backlog.pop().unwrap().bytes == page(1));
+    assert!(*backlog.pop().unwrap().bytes == page(1));
 }
 
 #[test]
@@ -313,7 +311,7 @@ fn a_patch_cannot_refer_to_a_page_that_is_not_cached() {
     assert_eq!(assembler.offer(&offer, PAGE, &cache, &Default::default()), Ok(Vec::new()));
     let mut first = PageSet::default();
     first.insert(0);
-    assert_eq!(assembler.patch(first, &[], &cache), Err(Invalid("patch")));
+    assert_eq!(assembler.patch(first, &[], &cache).err(), Some(Invalid("patch")));
 }
 
 #[test]

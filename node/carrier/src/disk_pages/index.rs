@@ -7,17 +7,14 @@ use std::{
     fs::File,
     io,
     os::unix::fs::{FileExt, MetadataExt},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant, SystemTime},
 };
 
 use memmap2::MmapMut;
 use rustix::fs::SeekFrom;
 
-use super::Image;
+use super::{Budget, Image};
 use crate::dedup::{Fingerprint, PAGE};
 
 const CHUNK_BYTES: usize = 1 << 20;
@@ -27,13 +24,6 @@ const SLOWEST_CHUNK: Duration = Duration::from_millis(20);
 const GRACE: Duration = Duration::from_secs(1);
 /// A changed image is read again after so many times as long as it took.
 const RESTS_PER_SCAN: u32 = 200;
-
-/// The memory of all indexes together, in bytes.
-#[derive(Debug, Default)]
-pub(super) struct Budget {
-    pub(super) limit: AtomicU64,
-    pub(super) used: AtomicU64,
-}
 
 pub(super) struct Reader {
     pub(super) file: File,

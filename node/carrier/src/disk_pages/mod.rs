@@ -1,10 +1,11 @@
 //! Supplies an arriving guest's pages from its own images, since much of its memory is its page cache.
 //!
 //! Invariants:
-//! - a migration reads only the images that the daemon has named for it;
+//! - a migration reads only the images that the daemon has named for it, and the disks that it has copied;
 //! - slow or hung storage costs savings, and does not hold a migration up;
 //! - no image stays open beyond its scan or its migration.
 
+mod copied;
 mod index;
 
 use std::{
@@ -15,7 +16,10 @@ use std::{
         unix::fs::{FileExt, FileTypeExt},
     },
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, atomic::Ordering::Relaxed},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     thread,
     time::Duration,
 };
@@ -25,7 +29,11 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::Mutex as Turn, task::spawn_blocking, time::timeout};
 use tracing::debug;
 
-use self::index::{Budget, Index, Reader};
+pub(crate) use self::copied::Indexer;
+use self::{
+    copied::CopiedDisk,
+    index::{Index, Reader},
+};
 use crate::dedup::{Fingerprint, PAGE, Supplied};
 
 /// How long an offer waits for its pages.
@@ -60,6 +68,20 @@ impl Image {
         }
         let direct = if self.is_shared { OFlags::DIRECT } else { OFlags::empty() };
         Ok(rustix::fs::open(&self.path, OFlags::CLOEXEC | direct, Mode::empty())?)
+    }
+}
+
+/// The memory of several indexes together, in bytes.
+#[derive(Debug, Default)]
+pub(crate) struct Budget {
+    limit: AtomicU64,
+    used: AtomicU64,
+}
+
+impl Budget {
+    /// It stops growth, and frees nothing.
+    pub(crate) fn set_limit(&self, bytes: u64) {
+        self.limit.store(bytes, Relaxed);
     }
 }
 
@@ -132,6 +154,7 @@ impl Indexes {
 #[derive(Default)]
 pub(crate) struct Supply {
     images: Mutex<Vec<(Arc<Index>, Arc<Reader>)>>,
+    copied: Mutex<Vec<Arc<CopiedDisk>>>,
     reading: Arc<Turn<()>>,
 }
 
@@ -140,31 +163,31 @@ struct Aligned([u8; PAGE]);
 
 impl Supply {
     /// What the images have where these pages were. The caller verifies it.
-    pub(crate) async fn read(&self, wanted: impl FnOnce() -> Vec<Fingerprint>) -> Supplied {
+    ///
+    /// Only memory is looked up in the copied disks. A disk that repeats itself would slow its own copy down.
+    pub(crate) async fn read(&self, wanted: &[Fingerprint], is_disk: bool) -> Supplied {
         let images = lock(&self.images).clone();
-        let place = |page| {
+        let place = |page: &Fingerprint| {
             images
                 .iter()
-                .find_map(|(index, reader)| Some((index.offset_of(page)?, reader.clone(), page)))
+                .find_map(|(index, reader)| Some((index.offset_of(*page)?, reader.clone(), *page)))
         };
-        let mut places = Vec::from_iter(
-            (!images.is_empty()).then(wanted).into_iter().flatten().filter_map(place),
-        );
-        let Some(turn) = self.reading.clone().try_lock_owned().ok().filter(|_| !places.is_empty())
-        else {
+        let places = Vec::from_iter(wanted.iter().filter_map(place));
+        let copied = if is_disk { Vec::new() } else { lock(&self.copied).clone() };
+        if places.is_empty() && (copied.is_empty() || wanted.is_empty()) {
             return Supplied::new();
-        };
-        places.sort_by_key(|(offset, ..)| *offset);
-        let mut reads = spawn_blocking(move || {
-            let mut page = Aligned([0; PAGE]);
-            let read = |(offset, reader, fingerprint): (u64, Arc<Reader>, _)| {
-                reader
-                    .file
-                    .read_exact_at(&mut page.0, offset)
-                    .ok()
-                    .map(|()| (fingerprint, page.0.to_vec()))
-            };
-            places.into_iter().filter_map(read).collect::<Supplied>()
+        }
+        let Ok(turn) = self.reading.clone().try_lock_owned() else { return Supplied::new() };
+        let wanted = wanted.to_vec();
+        let mut reads = tokio::spawn(async move {
+            let mut supplied = Supplied::new();
+            if !places.is_empty() {
+                supplied = spawn_blocking(|| read_images(places)).await.unwrap_or_default();
+            }
+            for disk in copied {
+                disk.read(&wanted, &mut supplied).await;
+            }
+            supplied
         });
         if let Ok(pages) = timeout(READ_WITHIN, &mut reads).await {
             return pages.unwrap_or_default();
@@ -176,6 +199,15 @@ impl Supply {
         });
         Supplied::new()
     }
+}
+
+fn read_images(mut places: Vec<(u64, Arc<Reader>, Fingerprint)>) -> Supplied {
+    places.sort_by_key(|(offset, ..)| *offset);
+    let mut page = Aligned([0; PAGE]);
+    let read = |(offset, reader, fingerprint): (u64, Arc<Reader>, _)| {
+        reader.file.read_exact_at(&mut page.0, offset).ok().map(|()| (fingerprint, page.0.to_vec()))
+    };
+    places.into_iter().filter_map(read).collect()
 }
 
 fn open(image: &Image) -> Option<Reader> {

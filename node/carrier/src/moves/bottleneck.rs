@@ -1,10 +1,10 @@
 //! Whether the link limits a stream. If a processor does, work that saves bytes only slows it down.
 
-use std::time::Duration;
+use std::{hint::black_box, sync::LazyLock, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::control::LimitedBy;
+use crate::{control::LimitedBy, dedup::PAGE};
 
 /// The period over which the link's meter reports.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -12,6 +12,22 @@ const PERIOD: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(100);
 /// The link counts as idle if it had nothing to send for this much of a period.
 const IDLE_MS: u64 = 500;
+
+/// Hashing must be this many times as fast as the share, since the same thread also reads and checksums the stream.
+const HASH_HEADROOM: f64 = 3.0;
+
+/// Whether one thread of this host can hash pages for a share. The fastest try counts, so load does not turn offers off.
+pub(super) fn can_hash_for(share_bytes_per_sec: u64) -> bool {
+    static PAGE_TIME: LazyLock<Duration> = LazyLock::new(|| {
+        let time = |_| {
+            let began = Instant::now();
+            black_box(blake3::hash(black_box(&[1; PAGE])));
+            began.elapsed()
+        };
+        (0..32).map(time).min().unwrap_or_default()
+    });
+    share_bytes_per_sec as f64 * HASH_HEADROOM * PAGE_TIME.as_secs_f64() < PAGE as f64
+}
 
 /// The verdict for one stream, renewed after each period of steady flow.
 #[derive(Debug)]

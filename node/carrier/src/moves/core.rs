@@ -130,7 +130,7 @@ impl Core {
 
     /// Queues a frame without bytes of a substream.
     pub(super) fn push_signal(&mut self, kind: Kind, substream: u32, payload: &[u8]) {
-        self.outbound.push(sequenced_frame(kind, substream, 0, Form::Raw, &[payload]), 0, true);
+        self.outbound.push(sequenced_frame(kind, substream, 0, Form::Raw, payload), 0, true);
     }
 
     /// Wakes all who read from local sockets.

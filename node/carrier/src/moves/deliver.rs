@@ -130,7 +130,7 @@ impl Move {
             Kind::Offer if self.is_source() => return false,
             Kind::Data | Kind::Offer | Kind::Patch => {
                 if let Some(substream) = core.substreams.get_mut(&number) {
-                    if !substream.credit.admit(&frame.header) {
+                    if !substream.credit.admit(&frame.header, &mut core.pool) {
                         return false;
                     }
                     substream.inbox.push_back(frame);
@@ -143,7 +143,7 @@ impl Move {
                         return false;
                     };
                     substream.unanswered = unanswered;
-                    substream.replies.push(frame.payload);
+                    substream.replies.push(frame.payload.to_vec());
                     substream.reader.notify_one();
                 }
             }

@@ -21,6 +21,7 @@ use super::{
     moving::Move,
 };
 use crate::{
+    buffer::Buffer,
     clock::now_ns,
     pace::Share,
     socket::Tuning,
@@ -141,10 +142,10 @@ where
     reader.read_exact(&mut bytes).await?;
     let header = Header::decode(&bytes)
         .map_err(|malformed| io::Error::new(io::ErrorKind::InvalidData, malformed))?;
-    let mut payload = Vec::with_capacity(header.wire_len as usize);
-    let mut rest = reader.take(header.wire_len.into());
-    while rest.limit() > 0 {
-        if rest.read_buf(&mut payload).await? == 0 {
+    let length = header.wire_len as usize;
+    let mut payload = Buffer::with_capacity(length);
+    while payload.len() < length {
+        if reader.read_buf(&mut payload.spare(length - payload.len())).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         mv.note_life(key, 0);

@@ -44,7 +44,7 @@ pub(super) async fn take_connections(mv: Arc<Move>, channel: Channel, listener: 
                 core.push_signal(Kind::Open, number, channel.as_bytes());
                 drop(core);
                 mv.control.notify_one();
-                mv.spawn(carry(mv.clone(), number, stream));
+                mv.spawn(carry(mv.clone(), number, stream, None));
             }
             Err(error) => {
                 warn!(move_id = %mv.id, channel, %error, "cannot accept a local connection");
@@ -64,11 +64,10 @@ pub(super) fn connect(mv: &Arc<Move>, core: &mut Core, number: u32, channel: Cha
         if let Some(before) = before {
             let _closed = before.await;
         }
-        let request = Request::Connect { move_id: own.id.clone(), channel: channel.clone() };
-        let connected = endpoint::connect(request).await;
+        let connected = own.connect_to(&channel).await;
         drop(turn);
         match connected {
-            Ok(stream) => carry(own, number, stream).await,
+            Ok(stream) => carry(own, number, stream, Some(&channel)).await,
             Err(error) => {
                 warn!(move_id = %own.id, path = %channel.path.display(), %error, "cannot connect");
                 give_up(&own, number);
@@ -77,11 +76,20 @@ pub(super) fn connect(mv: &Arc<Move>, core: &mut Core, number: u32, channel: Cha
     });
 }
 
+impl Move {
+    pub(super) async fn connect_to(&self, channel: &Channel) -> std::io::Result<UnixStream> {
+        endpoint::connect(Request::Connect { move_id: self.id.clone(), channel: channel.clone() })
+            .await
+    }
+}
+
 /// Carries both directions of a local connection until both have ended or one has broken.
-async fn carry(mv: Arc<Move>, number: u32, stream: UnixStream) {
+///
+/// `connected_to` is the channel at the destination.
+async fn carry(mv: Arc<Move>, number: u32, stream: UnixStream, connected_to: Option<&Channel>) {
     let (reader, writer) = stream.into_split();
     let mut reading = std::pin::pin!(send(&mv, number, reader));
-    let mut writing = std::pin::pin!(receive(&mv, number, writer));
+    let mut writing = std::pin::pin!(receive(&mv, number, writer, connected_to));
     let outcome = tokio::select! {
         outcome = &mut reading => match outcome {
             Outcome::Complete => writing.await,

@@ -24,6 +24,7 @@ mod lane;
 mod life;
 mod local;
 mod moving;
+mod offers;
 mod receive;
 mod send;
 mod startup;

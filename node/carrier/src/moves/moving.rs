@@ -20,12 +20,17 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use tracing::{info, warn};
 
-use super::{core::Core, dial, life::Guest, local, startup::StartupLimits, watch::keep_watch};
+use super::{
+    core::Core, dial, life::Guest, local, offers::SharedOffers, startup::StartupLimits,
+    watch::keep_watch,
+};
 use crate::{
     Patience,
     clock::now_ns,
+    compression::Workers,
     control::{Channel, CloseReason, Compress, Event, GuestState, MoveState},
     dedup::Cache,
+    disk_pages::Budget,
     pace::{Head, Link, Queue, Share},
     wire::{Features, LaneKey, wire_length},
 };
@@ -46,6 +51,10 @@ pub(crate) struct Surroundings {
     pub(crate) asked_ns: Arc<AtomicU64>,
     pub(crate) startup: Arc<StartupLimits>,
     pub(crate) cache: Arc<Cache>,
+    pub(crate) offers: Arc<SharedOffers>,
+    /// For the indexes of the disks that are being copied to this host.
+    pub(crate) copied_disks: Arc<Budget>,
+    pub(crate) workers: Workers,
 }
 
 /// What only one end of a move has.

@@ -8,10 +8,11 @@ use std::{
 use tokio::{io::AsyncWriteExt, net::unix::OwnedWriteHalf};
 use tracing::{debug, warn};
 
-use super::{core::End, local::Outcome, moving::Move};
+use super::{core::End, local::Outcome, moving::Move, offers::Offers};
 use crate::{
+    Channel,
     decode::{Decoded, Decoder},
-    dedup::uncached,
+    disk_pages::Indexer,
     wire::{Frame, Kind},
 };
 
@@ -23,51 +24,104 @@ enum Next {
 }
 
 /// Writes what the peer sends, until that ends.
-pub(super) async fn receive(mv: &Arc<Move>, number: u32, mut writer: OwnedWriteHalf) -> Outcome {
-    let mut decoder = Decoder::default();
-    // Set when the local socket takes no more: the peer's bytes are dropped then, but what the socket still
-    // has to say is carried to its end.
-    let mut deaf = false;
-    loop {
-        let frame = match next_frame(mv, number, deaf).await {
-            Next::Frame(frame) => frame,
-            Next::Finish if !deaf => {
-                // Who is gone needs no end.
-                let _ = writer.shutdown().await;
-                return Outcome::Complete;
-            }
-            Next::Finish | Next::Break => return Outcome::Broken,
-        };
-        mv.peer_verifies.fetch_or(frame.header.checked, Relaxed);
-        if frame.header.kind == Kind::Offer {
-            let wanted =
-                || uncached(&frame.payload, frame.header.raw_len as usize, &mv.around.cache);
-            decoder.supply(mv.supply.read(wanted).await);
-        }
-        match decoder.decode(frame, &mv.around.cache) {
-            Ok(Decoded::Reply(reply)) => {
-                mv.core().push_signal(Kind::Reply, number, &reply);
-                mv.control.notify_one();
-                tokio::task::consume_budget().await;
-            }
-            Ok(Decoded::Block(bytes)) => {
-                deaf = deaf || write(mv, &mut writer, &bytes).await.is_err();
-                give_credit(mv, number, bytes.len() as u64);
-            }
-            Err(error) => {
-                warn!(move_id = %mv.id, %error, "cannot decode a block");
-                return Outcome::Broken;
+pub(super) async fn receive(
+    mv: &Arc<Move>,
+    number: u32,
+    writer: OwnedWriteHalf,
+    channel: Option<&Channel>,
+) -> Outcome {
+    let receiver = Receiver {
+        mv,
+        number,
+        writer,
+        channel,
+        decoder: Decoder::default(),
+        offers: Offers::new(mv.around.offers.clone()),
+        indexer: Indexer::new(mv.supply.clone(), mv.around.copied_disks.clone()),
+        is_closed: false,
+    };
+    receiver.run().await.unwrap_or_else(|error| {
+        warn!(move_id = %mv.id, %error, "cannot decode a block");
+        Outcome::Broken
+    })
+}
+
+struct Receiver<'a> {
+    mv: &'a Move,
+    number: u32,
+    writer: OwnedWriteHalf,
+    channel: Option<&'a Channel>,
+    decoder: Decoder,
+    offers: Offers,
+    indexer: Indexer,
+    /// The local socket takes no more, so the peer's bytes are dropped. The other direction still runs to its end.
+    is_closed: bool,
+}
+
+impl Receiver<'_> {
+    async fn run(mut self) -> io::Result<Outcome> {
+        loop {
+            self.answer_offers(false).await?;
+            let next = tokio::select! {
+                biased;
+                next = next_frame(self.mv, self.number, self.is_closed) => next,
+                () = self.offers.changed() => continue,
+            };
+            match next {
+                Next::Frame(frame) if frame.header.kind == Kind::Offer => self.offers.push(frame),
+                Next::Frame(frame) => {
+                    self.mv.peer_verifies.fetch_or(frame.header.checked, Relaxed);
+                    self.answer_offers(frame.header.kind == Kind::Patch).await?;
+                    self.decode(frame).await?;
+                }
+                Next::Finish if !self.is_closed => {
+                    // The other end may be gone already.
+                    let _ = self.writer.shutdown().await;
+                    return Ok(Outcome::Complete);
+                }
+                Next::Finish | Next::Break => return Ok(Outcome::Broken),
             }
         }
     }
+
+    async fn answer_offers(&mut self, has_patch: bool) -> io::Result<()> {
+        while let Some(offer) = self.offers.next_due(&self.mv.around.cache, has_patch) {
+            let supplied = self.mv.supply.read(&offer.missing, self.indexer.is_disk()).await;
+            let frame = self.offers.answer(offer, &supplied);
+            self.decoder.supply(supplied);
+            self.decode(frame).await?;
+        }
+        Ok(())
+    }
+
+    async fn decode(&mut self, frame: Frame) -> io::Result<()> {
+        let (mv, is_patch) = (self.mv, frame.header.kind == Kind::Patch);
+        match self.decoder.decode(frame, &mv.around.cache)? {
+            Decoded::Reply(reply) => {
+                mv.core().push_signal(Kind::Reply, self.number, &reply);
+                mv.control.notify_one();
+                tokio::task::consume_budget().await;
+            }
+            Decoded::Block(bytes) => {
+                let offered = if is_patch { self.offers.complete() } else { Vec::new() };
+                if let Some(channel) = self.channel {
+                    self.indexer.note(&bytes, &offered, mv.connect_to(channel)).await;
+                }
+                self.is_closed =
+                    self.is_closed || write(mv, &mut self.writer, &bytes).await.is_err();
+                give_credit(mv, self.number, bytes.len() as u64);
+            }
+        }
+        Ok(())
+    }
 }
 
-async fn next_frame(mv: &Move, number: u32, deaf: bool) -> Next {
+async fn next_frame(mv: &Move, number: u32, is_closed: bool) -> Next {
     loop {
         let wake = {
             let mut core = mv.core();
             let Some(substream) = core.substreams.get_mut(&number) else { return Next::Break };
-            if deaf && substream.read_done {
+            if is_closed && substream.read_done {
                 return Next::Break;
             }
             if let Some(frame) = substream.inbox.pop_front() {

@@ -14,15 +14,19 @@ use tokio::{
     task::{consume_budget, yield_now},
     time::{Instant, timeout},
 };
-use tokio_util::bytes::BufMut;
 use tracing::{debug, warn};
 
-use super::{bottleneck::Bottleneck, local::Outcome, moving::Move, windows::Allowance};
+use super::{
+    bottleneck::{Bottleneck, can_hash_for},
+    local::Outcome,
+    moving::Move,
+    windows::Allowance,
+};
 use crate::{
+    buffer::Buffer,
+    compression::{Peer, Pipeline, Queue},
     control::{CloseReason, GuestState},
-    dedup::{Backlog, Block, Finder, Invalid, PAGE},
-    speed::Speed,
-    squeeze::Squeezer,
+    dedup::{Backlog, Finder, Invalid, PAGE},
     wire::{Form, Kind, MAX_BLOCK, sequenced_frame},
 };
 
@@ -32,9 +36,6 @@ const HOLD_PARTIAL_PAGE: Duration = Duration::from_millis(2);
 const LONG_BURST: usize = 128 * 1024;
 /// A block counts as at least this part of its largest size, which limits how long one channel keeps the thread.
 const SMALLEST_PART: usize = 32;
-/// Hashing must be this many times as fast as the share.
-const HASH_HEADROOM: u64 = 3;
-const FIRST_GUESS_BYTES_PER_SEC: u64 = 1_000_000_000;
 
 /// Sends what a local connection delivers, until it ends.
 pub(super) async fn send(mv: &Arc<Move>, number: u32, socket: OwnedReadHalf) -> Outcome {
@@ -47,12 +48,11 @@ pub(super) async fn send(mv: &Arc<Move>, number: u32, socket: OwnedReadHalf) -> 
         mv,
         number,
         socket,
+        compression: Pipeline::new(number, mv.compress(), mv.around.workers.clone(), wake.clone()),
         wake,
         finder: Finder::default(),
         partial: Vec::new(),
         backlog: Backlog::default(),
-        squeezer: Squeezer::new(mv.compress()),
-        hashing: Speed::assume(FIRST_GUESS_BYTES_PER_SEC),
         bottleneck: Bottleneck::new(Instant::now()),
         burst_bytes: 0,
         ended: None,
@@ -69,8 +69,7 @@ struct Sender<'a> {
     /// The start of a page, read and not yet in the backlog.
     partial: Vec<u8>,
     backlog: Backlog,
-    squeezer: Squeezer,
-    hashing: Speed,
+    compression: Pipeline,
     bottleneck: Bottleneck,
     /// Read since the socket and the backlog were last both empty.
     burst_bytes: usize,
@@ -87,26 +86,35 @@ impl Sender<'_> {
                 self.mv.end(CloseReason::Protocol, true);
                 return Outcome::Broken;
             }
+            let Some(wire_bytes) = self.queue_frames() else { return Outcome::Broken };
             let Some(allowed) = self.mv.allowance(self.number) else { return Outcome::Broken };
+            // Channels share the link by what they put on it, so one that compresses well sends more blocks.
+            turn_bytes += wire_bytes;
+            if turn_bytes > allowed.block_bytes / 2 {
+                turn_bytes = 0;
+                yield_now().await;
+                continue;
+            }
             if self.guest_waits() {
                 self.flush_partial();
-                if allowed.is_link_idle && !self.backlog.has_ready() {
+                if allowed.is_link_idle && !self.backlog.has_ready() && self.compression.is_empty()
+                {
                     self.backlog.stop_waiting();
                 }
             }
+            let is_due = allowed.queue.has_room() && self.backlog.has_ready();
+            let is_delayed = is_due && !self.compression.has_room(allowed.queue);
+            self.compression.observe(allowed.queue, is_delayed);
             let may_read = self.may_read(&allowed);
             if may_read && self.try_read(self.block_bytes(&allowed)) {
                 // Reading without waiting does not yield by itself.
                 consume_budget().await;
-            } else if allowed.may_queue && self.backlog.has_ready() {
-                let Some(wire_bytes) = self.send_block() else { return Outcome::Broken };
-                // Channels share the link by what they put on it, so one that compresses well sends more blocks.
-                turn_bytes += wire_bytes.max(allowed.block_bytes / SMALLEST_PART);
-                if turn_bytes > allowed.block_bytes / 2 {
-                    turn_bytes = 0;
-                    yield_now().await;
-                }
-            } else if let Some(outcome) = self.ended.filter(|_| self.is_drained()) {
+            } else if is_due && !is_delayed {
+                self.compress_block(allowed.queue);
+                turn_bytes += allowed.block_bytes / SMALLEST_PART;
+            } else if let Some(outcome) =
+                self.ended.filter(|_| self.is_drained() && self.compression.is_empty())
+            {
                 return self.finish(outcome);
             } else if may_read {
                 self.wait_for_data().await;
@@ -129,7 +137,7 @@ impl Sender<'_> {
         self.mv.deduplicates()
             && !self.guest_waits()
             && self.bottleneck.is_link()
-            && self.hashing.exceeds(self.mv.share().rate_bytes_per_sec, HASH_HEADROOM)
+            && can_hash_for(self.mv.share().rate_bytes_per_sec)
     }
 
     /// Whether new blocks wait for their replies. Otherwise their offers only fill the cache.
@@ -139,9 +147,9 @@ impl Sender<'_> {
 
     fn may_read(&self, allowed: &Allowance) -> bool {
         let has_room = if self.waits_for_replies() && self.finder.has_pages() {
-            self.backlog.expected_bytes(self.squeezer.output_permille()) < allowed.backlog_bytes
+            self.backlog.expected_bytes(self.compression.output_permille()) < allowed.backlog_bytes
         } else {
-            allowed.may_queue && self.is_drained()
+            allowed.queue.has_room() && self.is_drained()
         };
         self.ended.is_none() && allowed.credit_bytes > 0 && has_room
     }
@@ -166,9 +174,9 @@ impl Sender<'_> {
         let held = self.partial.len();
         // A block of the smallest size still has room to complete a page.
         let room = if block_bytes >= 2 * PAGE { block_bytes - held } else { block_bytes };
-        let mut bytes = Vec::with_capacity(held + room);
-        bytes.extend_from_slice(&self.partial);
-        match self.socket.try_read_buf(&mut (&mut bytes).limit(room)) {
+        let mut bytes = Buffer::with_capacity(held + room);
+        bytes.append(&self.partial);
+        match self.socket.try_read_buf(&mut bytes.spare(room)) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 if self.is_drained() {
                     self.burst_bytes = 0;
@@ -214,11 +222,11 @@ impl Sender<'_> {
 
     fn flush_partial(&mut self) {
         let partial = std::mem::take(&mut self.partial);
-        self.add_block(partial, true);
+        self.add_block(partial.into(), true);
     }
 
     /// Puts bytes into the backlog and offers their pages. Without `to_end` a last partial page is held back.
-    fn add_block(&mut self, mut bytes: Vec<u8>, to_end: bool) {
+    fn add_block(&mut self, mut bytes: Buffer, to_end: bool) {
         let found = self.finder.scan(&bytes, to_end);
         self.partial = bytes.split_off(found.scanned);
         self.mv.counters.zeros.fetch_add(found.zero_bytes, Relaxed);
@@ -226,17 +234,13 @@ impl Sender<'_> {
         if length == 0 {
             return;
         }
-        if length < bytes.capacity() / 2 {
-            bytes.shrink_to_fit();
-        }
+        bytes.shrink();
         let pages = if self.offers_pages() { &found.pages[..] } else { &[] };
-        let began = Instant::now();
-        let Some(offer) = self.backlog.push(bytes, pages) else { return self.hashing.skip(length) };
-        self.hashing.learn(pages.len() * PAGE, began.elapsed());
+        let Some(offer) = self.backlog.push(bytes, pages) else { return };
         let mut core = self.mv.core();
         if let Some(substream) = core.substreams.get_mut(&self.number) {
             substream.unanswered += 1;
-            let frame = sequenced_frame(Kind::Offer, self.number, length, Form::Raw, &[&offer]);
+            let frame = sequenced_frame(Kind::Offer, self.number, length, Form::Raw, &offer);
             core.outbound.push(frame, 0, false);
         }
         drop(core);
@@ -246,37 +250,33 @@ impl Sender<'_> {
         }
     }
 
-    /// Queues the next ready block, and gives the length of its frame; `None` if the substream is gone.
-    fn send_block(&mut self) -> Option<usize> {
-        let block = self.backlog.pop()?;
-        let (raw_len, saved) = (block.bytes.len(), block.saved_bytes());
-        let frame = self.encode(&block);
-        let wire_bytes = frame.len();
-        self.mv.counters.deduplicated.fetch_add(saved as u64, Relaxed);
-        let mut core = self.mv.core();
-        core.substreams.get(&self.number)?;
-        core.outbound.push(frame, raw_len + saved, false);
-        drop(core);
-        self.mv.link.wake();
-        Some(wire_bytes)
+    fn compress_block(&mut self, queue: Queue) {
+        let peer = Peer {
+            knows_streams: self.mv.features().is_some(),
+            verifies: self.mv.peer_verifies.load(Relaxed),
+        };
+        if let Some(block) = self.backlog.pop() {
+            self.compression.push(block, queue, peer);
+        }
     }
 
-    /// The frame of a block, compressed where that pays. That takes under a millisecond, which on a busy host is less
-    /// than a handover to another thread and back.
-    fn encode(&mut self, block: &Block) -> Vec<u8> {
-        let (rate, may_stream) = (self.mv.share().rate_bytes_per_sec, self.mv.features().is_some());
-        let form = self.squeezer.choose(&block.bytes, rate, may_stream);
-        let packed = self.squeezer.squeeze(&block.bytes, form);
-        if form != Form::Raw {
-            let after = packed.as_ref().unwrap_or(&block.bytes).len();
-            self.mv.counters.compress_in.fetch_add(block.bytes.len() as u64, Relaxed);
-            self.mv.counters.compress_out.fetch_add(after as u64, Relaxed);
+    /// Queues the finished frames for the link, and gives their length; `None` if the substream is gone.
+    fn queue_frames(&mut self) -> Option<usize> {
+        let (counters, mut wire_bytes) = (&self.mv.counters, 0);
+        while let Some(block) = self.compression.pop() {
+            wire_bytes += block.frame.len();
+            counters.deduplicated.fetch_add(block.deduplicated_bytes as u64, Relaxed);
+            if let Some(compressed_bytes) = block.compressed_bytes {
+                counters.compress_in.fetch_add(block.raw_bytes as u64, Relaxed);
+                counters.compress_out.fetch_add(compressed_bytes as u64, Relaxed);
+            }
+            let mut core = self.mv.core();
+            core.substreams.get(&self.number)?;
+            core.outbound.push(block.frame, block.raw_bytes + block.deduplicated_bytes, false);
+            drop(core);
+            self.mv.link.wake();
         }
-        block.frame(
-            self.number,
-            packed.as_deref().map(|packed| (form, packed)),
-            self.mv.peer_verifies.load(Relaxed),
-        )
+        Some(wire_bytes)
     }
 
     fn finish(&self, outcome: Outcome) -> Outcome {

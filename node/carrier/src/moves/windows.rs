@@ -5,6 +5,7 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 use super::{core::Core, moving::Move};
 use crate::{
     Channel,
+    compression::Queue,
     control::{Compress, GuestState},
     stripe::{MAX_FRAMES, sequence_window},
     wire::{MAX_BLOCK, USUAL_BLOCK},
@@ -20,20 +21,23 @@ const LEAST_WINDOW: usize = 256 * 1024;
 const LEAST_LIGHT_WINDOW: usize = 64 * 1024;
 /// The credit holds this many round trips of what flows. An offered block takes two, and the rest lets the flow grow.
 const CREDIT_RTTS: u32 = 4;
+/// Until the switchover nears, the credit is larger, so that a run of cached pages can pass faster than the bytes before it.
+const EARLY_CREDIT_FACTOR: u64 = 2;
 /// How much may be queued ahead of the budget: 20 ms of the share, within these bounds.
 const AHEAD: Duration = Duration::from_millis(20);
 const LEAST_AHEAD: usize = 16 * 1024;
-const MOST_AHEAD: usize = 4 * MAX_BLOCK;
+/// A sixteenth of the largest window, which lasts over a millisecond at 100 Gbit/s.
+const MOST_AHEAD: usize = 16 << 20;
 /// How far offers run ahead beyond the round trip. A long lead keeps the link busy through runs of cached pages.
 const OFFERS_LEAD: Duration = Duration::from_millis(250);
 /// The same near the switchover, where the lead adds to the downtime: little more than an offer waits in queues.
 const OFFERS_LAST_LEAD: Duration = Duration::from_millis(60);
 /// The size of a block: 5 ms of the share, or more where compression will shrink it, up to the usual size.
 const BLOCK: Duration = Duration::from_millis(5);
-const SQUEEZED_BLOCK: Duration = Duration::from_millis(20);
+const COMPRESSED_BLOCK: Duration = Duration::from_millis(20);
 const LEAST_BLOCK: usize = 4 * 1024;
 /// Larger blocks save processor time on fast links. They hold no more than this, so that pacing stays even.
-const LARGE_BLOCK: Duration = Duration::from_millis(1);
+const LARGE_BLOCK: Duration = Duration::from_millis(2);
 
 /// What the sender of one substream may do now.
 #[derive(Debug)]
@@ -42,8 +46,8 @@ pub(super) struct Allowance {
     pub(super) block_bytes: usize,
     /// The most that may be read; 0 if it has to wait.
     pub(super) credit_bytes: usize,
-    /// Whether another block may be queued.
-    pub(super) may_queue: bool,
+    /// It counts as full while the window is, since the path is the limit then.
+    pub(super) queue: Queue,
     /// Whether nothing of the move waits for the link.
     pub(super) is_link_idle: bool,
     /// The wire bytes of the blocks that may wait for replies.
@@ -65,7 +69,11 @@ impl Move {
         Some(Allowance {
             block_bytes: self.block(rate),
             credit_bytes: if has_frames { credit.unwrap_or(usize::MAX) } else { 0 },
-            may_queue: ready < ahead && !self.window_full(&core),
+            queue: Queue {
+                bytes: if self.window_full(&core) { ahead } else { ready },
+                limit_bytes: ahead,
+                share_bytes_per_sec: rate,
+            },
             is_link_idle: ready == 0,
             backlog_bytes: part_of(rate, self.path_rtt() + lead).max(LEAST_AHEAD),
         })
@@ -74,7 +82,7 @@ impl Move {
     fn block(&self, rate: u64) -> usize {
         let holds = match self.compress() {
             Compress::Never => BLOCK,
-            Compress::Always | Compress::Auto => SQUEEZED_BLOCK,
+            Compress::Always | Compress::Auto => COMPRESSED_BLOCK,
         };
         // Smaller blocks would cost a busy host processor time, and still leave together.
         let holds = holds.max(self.link.pacing_delay());
@@ -114,6 +122,8 @@ impl Move {
     pub(super) fn fit_windows(&self, read: u64, period: Duration) {
         let (Some(_), Some(_)) = (self.features(), self.rtt()) else { return };
         let least_rtt = Duration::from_nanos(self.heard.least_rtt_ns.load(Relaxed));
+        let is_early = self.deduplicates() && self.guest_state() == GuestState::Runs;
+        let read = if is_early { read * EARLY_CREDIT_FACTOR } else { read };
         let mut core = self.core();
         let before = core.pool.window();
         core.pool.set_window(next_window(before, read, period, least_rtt));
@@ -136,7 +146,8 @@ fn attainable_window(tcp_wmem: &str) -> u64 {
 
 /// It grows at once and shrinks slowly, since reads come in bursts on a long link.
 fn next_window(before: u64, read: u64, period: Duration, rtt: Duration) -> u64 {
-    let needed = u128::from(read) * (rtt * CREDIT_RTTS).as_nanos() / period.as_nanos().max(1);
+    let needed =
+        u128::from(read) * (rtt * CREDIT_RTTS + AHEAD).as_nanos() / period.as_nanos().max(1);
     u64::try_from(needed).unwrap_or(u64::MAX).max(before - before / 8)
 }
 
@@ -167,7 +178,7 @@ mod tests {
         for _ in 0..2 {
             window = next_window(window, rate(window) / 4, period, rtt);
         }
-        assert_eq!((rate(window), window), (line_rate, 200_000_000));
-        assert_eq!(next_window(window, 0, period, rtt), 175_000_000);
+        assert_eq!((rate(window), window), (line_rate, 212_500_000));
+        assert_eq!(next_window(window, 0, period, rtt), 185_937_500);
     }
 }

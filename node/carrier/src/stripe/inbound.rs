@@ -74,7 +74,7 @@ mod tests {
             wire_len: length,
             raw_len: length,
         };
-        Frame { header, payload: vec![0; length as usize] }
+        Frame { header, payload: vec![0; length as usize].into() }
     }
 
     #[test]

@@ -5,10 +5,10 @@ use std::{
     sync::Arc,
 };
 
-use crate::wire::stamp;
+use crate::{buffer::Buffer, wire::stamp};
 
 /// An encoded frame, kept until it is acknowledged.
-pub(crate) type ReadyFrame = Arc<Vec<u8>>;
+pub(crate) type ReadyFrame = Arc<Buffer>;
 
 #[derive(Debug)]
 struct Entry {
@@ -35,7 +35,7 @@ pub(crate) struct Outbound {
 
 impl Outbound {
     /// Queues an encoded frame; `urgent` ones go on the control lane.
-    pub(crate) fn push(&mut self, mut frame: Vec<u8>, raw_len: usize, urgent: bool) {
+    pub(crate) fn push(&mut self, mut frame: Buffer, raw_len: usize, urgent: bool) {
         let number = self.base + self.entries.len() as u64;
         stamp(&mut frame, number);
         self.held_bytes += frame.len();
@@ -154,8 +154,8 @@ mod tests {
     use super::*;
     use crate::wire::Header;
 
-    fn empty_frame() -> Vec<u8> {
-        vec![0; Header::LENGTH]
+    fn empty_frame() -> Buffer {
+        Buffer::zeroed(Header::LENGTH)
     }
 
     fn number(frame: &ReadyFrame) -> u8 {

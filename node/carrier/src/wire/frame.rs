@@ -13,6 +13,7 @@
 use thiserror::Error;
 
 use crate::{
+    buffer::Buffer,
     checksum::Checksum,
     dedup::{ENTRY_BYTES, MAX_REPLY_BYTES, PAGE, PAGE_SET_BYTES},
 };
@@ -210,35 +211,45 @@ impl Header {
 #[derive(Debug)]
 pub(crate) struct Frame {
     pub(crate) header: Header,
-    pub(crate) payload: Vec<u8>,
+    pub(crate) payload: Buffer,
 }
 
-/// An encoded sequenced frame with a payload of these parts. [`stamp`] adds its number.
+impl Frame {
+    /// Reads back a frame that this process has encoded.
+    pub(crate) fn decode(encoded: &[u8]) -> Self {
+        let (header, payload) = encoded.split_first_chunk().expect("a frame has a header");
+        Self {
+            header: Header::decode(header).expect("the header is valid"),
+            payload: payload.into(),
+        }
+    }
+}
+
+/// An encoded sequenced frame. [`stamp`] adds its number.
 pub(crate) fn sequenced_frame(
     kind: Kind,
     substream: u32,
     raw_len: usize,
     form: Form,
-    payload: &[&[u8]],
-) -> Vec<u8> {
-    checked_frame(kind, substream, raw_len, form, payload, None)
+    payload: &[u8],
+) -> Buffer {
+    checked_frame(kind, substream, raw_len, form, payload.into(), None)
 }
 
-/// The same for a block, with a checksum if the peer verifies them.
+/// The same for a block, in its own buffer, with a checksum if the peer verifies them.
 pub(crate) fn checked_frame(
     kind: Kind,
     substream: u32,
     raw_len: usize,
     form: Form,
-    payload: &[&[u8]],
+    mut payload: Buffer,
     checksum: Option<Checksum>,
-) -> Vec<u8> {
-    let (checked, checksum) = (checksum.is_some(), checksum.map(Checksum::encode));
-    let payload: &[&[u8]] = &[payload, &[checksum.as_slice().as_flattened()]].concat();
-    let wire_len = payload.iter().map(|part| part.len() as u32).sum();
-    let raw_len = raw_len as u32;
-    let header = Header { kind, form, checked, substream, number: 0, wire_len, raw_len }.encode();
-    [&[&header[..]], payload].concat().concat()
+) -> Buffer {
+    payload.append(checksum.map(Checksum::encode).as_slice().as_flattened());
+    let (checked, wire_len, raw_len) = (checksum.is_some(), payload.len() as u32, raw_len as u32);
+    payload
+        .prepend(&Header { kind, form, checked, substream, number: 0, wire_len, raw_len }.encode());
+    payload
 }
 
 /// Writes the sequence number into an encoded frame.

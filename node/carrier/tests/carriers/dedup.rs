@@ -13,13 +13,13 @@ use crate::{
     world::{FOR_EVER, World, hear, noise, say, soon, until},
 };
 
-const PAGE: usize = 4096;
+pub(crate) const PAGE: usize = 4096;
 const SIZE: u64 = 4 << 20;
 /// Slow enough that the link is the limit on a busy machine too.
 const SHARE: u64 = 8_000_000;
 
 /// A migration stream with one zero page, then a page of noise for each seed.
-fn guest(seeds: impl IntoIterator<Item = u64>) -> Vec<u8> {
+pub(crate) fn guest(seeds: impl IntoIterator<Item = u64>) -> Vec<u8> {
     let mut stream = b"QEVM\0\0\0\x03\x07\0\0\0\x02pc\0\0\0\0\0\0\0\x02\x06pc.ram\0".to_vec();
     for (index, seed) in (1_u64..).zip(seeds) {
         stream.extend((index << 12 | 0x28).to_be_bytes());
@@ -32,7 +32,7 @@ fn sibling() -> Vec<u8> {
     guest(0..SIZE / PAGE as u64)
 }
 
-async fn world() -> World {
+pub(crate) async fn world() -> World {
     let mut world = World::new().await;
     world.compress = Compress::Auto;
     world.share(SHARE, FOR_EVER).await;
@@ -50,7 +50,12 @@ async fn open(world: &World, id: &str, deduplicate: bool) -> (UnixStream, UnixSt
     world.connect(id, &listener).await
 }
 
-async fn finish(world: &World, id: &str, ends: (UnixStream, UnixStream), bytes: &[u8]) -> Savings {
+pub(crate) async fn finish(
+    world: &World,
+    id: &str,
+    ends: (UnixStream, UnixStream),
+    bytes: &[u8],
+) -> Savings {
     let (_, heard) = tokio::join!(say(ends.0, bytes), hear(ends.1));
     assert!(heard == bytes, "{id} arrives unchanged");
     world.from.status_and_usage().await.expect("a status").1.savings[id]
@@ -203,6 +208,26 @@ async fn a_pause_sends_the_blocks_that_wait_for_replies() {
     .await;
     pause(&world, "vm").await;
     until("all that was read is sent", || async { (unsent().await.1 == 0).then_some(()) }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn siblings_that_move_together_send_a_common_page_once() {
+    let mut world = world().await;
+    let relay = Relay::with_delay(world.destination.address, Duration::from_millis(10)).await;
+    world.address = relay.address;
+    let (ends, bytes) = ([open(&world, "a", true).await, open(&world, "b", true).await], sibling());
+    let [a, b] = ends;
+    let (a, b) = tokio::join!(finish(&world, "a", a, &bytes), finish(&world, "b", b, &bytes));
+    assert!(a.deduplicated_bytes + b.deduplicated_bytes > SIZE * 3 / 4, "{a:?} {b:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sibling_does_not_wait_for_ever_for_the_pages_of_a_stuck_migration() {
+    let world = world().await;
+    let (mut near, _stuck) = open(&world, "stuck", true).await;
+    tokio::spawn(async move { near.write_all(&sibling()).await });
+    until("it flows", || async { (world.received().await > 300_000).then_some(()) }).await;
+    migrate(&world, "second", &sibling()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

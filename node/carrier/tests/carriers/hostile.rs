@@ -143,7 +143,7 @@ async fn broken_frames_close_their_stream_and_nothing_else() {
 async fn frames_that_a_substream_does_not_allow_end_the_move() {
     let (data, offer) = ((2, 65_536, vec![0; 65_536]), (10, 65_536, vec![0; 8]));
     let (patch, reply, fin) = ((12, 0, vec![0; 8]), (11, 0, vec![]), (3, 0, vec![]));
-    let beyond_credit = [vec![data; 40], vec![offer.clone(); 40]];
+    let beyond_credit = [vec![data; 200], vec![offer.clone(); 200]];
     for frames in beyond_credit.into_iter().chain([vec![patch], vec![reply], vec![offer, fin]]) {
         let key = Keypair::generate_ed25519();
         let mut world = expecting(&key).await;

@@ -2,13 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use lifeboat_carrier::Compress;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::{
-    relay::Relay,
-    world::{FOR_EVER, MOVE, World, hear, noise, say, soon},
-};
+use crate::world::{FOR_EVER, MOVE, World, noise, soon};
 
 const BYTES: usize = 2_000_000_000;
 
@@ -40,33 +36,6 @@ async fn throughput_on_loopback() {
         println!(
             "{streams} streams: {rate:.0} MB/s, {cores:.2} cores for both carriers and the test"
         );
-    }
-}
-
-/// Sends the files named in `LIFEBOAT_STREAMS`, separated by colons, one after the other at 100 Mbit/s and 40 ms.
-/// QEMU writes such a stream with `migrate file:PATH`.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "a measurement"]
-async fn savings_on_recorded_streams() {
-    let paths = std::env::var_os("LIFEBOAT_STREAMS").unwrap_or_default();
-    let mut world = World::new().await;
-    let relay = Relay::with_delay(world.destination.address, Duration::from_millis(20)).await;
-    (world.address, world.compress) = (relay.address, Compress::Auto);
-    world.share(12_000_000, FOR_EVER).await;
-    world.to.set_cache_limit(1 << 30).await.expect("set");
-    for (index, path) in std::env::split_paths(&paths).filter(|path| path.is_file()).enumerate() {
-        let (id, bytes) = (format!("vm-{index}"), std::fs::read(path).expect("a stream"));
-        let listener = world.hypervisor(&id);
-        world.agree(&id, &[&id], 1).await;
-        world.from.deduplicate(&id).await.expect("allowed");
-        let (near, far) = world.connect(&id, &listener).await;
-        let (began, cpu) = (Instant::now(), cpu_seconds());
-        let (_, heard) = tokio::join!(say(near, &bytes), hear(far));
-        let (took, cpu) = (began.elapsed(), cpu_seconds() - cpu);
-        assert!(heard == bytes);
-        let wire = world.move_status(&world.from, &id).await.expect("the move").wire_sent_bytes;
-        let savings = world.from.status_and_usage().await.expect("a status").1.savings[&id];
-        println!("{} bytes as {wire} in {took:.1?}, {cpu:.1} s of CPU, {savings:?}", bytes.len());
     }
 }
 

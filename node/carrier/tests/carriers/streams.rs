@@ -115,6 +115,23 @@ async fn compression_pays_on_a_thin_link_and_noise_goes_raw() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_fast_share_is_compressed_too() {
+    for (compress, share) in [(Compress::Auto, 125_000_000), (Compress::Always, WIDE)] {
+        let mut world = World::new().await;
+        world.compress = compress;
+        let memory = world.hypervisor("memory");
+        world.share(share, FOR_EVER).await;
+        world.agree(MOVE, &["memory"], 1).await;
+        let (near, far) = world.connect("memory", &memory).await;
+        let nibbles = Vec::from_iter(noise(3, 20_000_000).iter().map(|byte| byte % 16));
+        let (_, heard) = tokio::join!(say(near, &nibbles), hear(far));
+        assert!(heard == nibbles);
+        let status = world.move_status(&world.from, MOVE).await.expect("the move");
+        assert!(status.saved_bytes() > 200_000, "{status:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn streams_come_and_go_in_flight() {
     let world = World::new().await;
     let memory = world.hypervisor("memory");

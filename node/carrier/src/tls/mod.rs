@@ -1,24 +1,23 @@
 //! Who is at the other end: TLS 1.3 with both certificates bound to node keys.
 
+mod cipher;
+mod verifier;
+
 use std::{io, sync::Arc};
 
 use anyhow::Context;
 use libp2p_identity::{Keypair, PeerId};
 use libp2p_tls::certificate;
 use rustls::{
-    CertificateError, CipherSuite, ClientConfig, DigitallySignedStruct, NoKeyLog, SignatureScheme,
-    client::{
-        Resumption,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    },
-    crypto::CryptoProvider,
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    ClientConfig, NoKeyLog, ServerConfig, client::Resumption, pki_types::ServerName, version::TLS13,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, BufReader},
     net::TcpStream,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+
+use self::verifier::Verifier;
 
 /// A connection to another carrier. Without the buffer, rustls would make a system call for every 4 KiB.
 pub(crate) type Stream = TlsStream<BufReader<TcpStream>>;
@@ -33,8 +32,15 @@ pub(crate) struct Identity {
 
 impl Identity {
     pub(crate) fn new(keypair: Keypair) -> anyhow::Result<Self> {
-        let mut config =
+        let template =
             libp2p_tls::make_server_config(&keypair).context("cannot make a certificate")?;
+        let provider = cipher::fastest(template.crypto_provider());
+        let verifier = Verifier::new(None, &provider);
+        let mut config = ServerConfig::builder_with_provider(provider.into())
+            .with_protocol_versions(&[&TLS13])?
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(template.cert_resolver);
+        config.alpn_protocols = template.alpn_protocols;
         // No resumption: every connection proves its key.
         config.send_tls13_tickets = 0;
         config.key_log = Arc::new(NoKeyLog);
@@ -56,19 +62,11 @@ impl Identity {
     pub(crate) fn connector(&self, peer: PeerId) -> anyhow::Result<TlsConnector> {
         let template = libp2p_tls::make_client_config(&self.keypair, Some(peer))
             .context("cannot make a certificate")?;
-        let mut provider = CryptoProvider::clone(template.crypto_provider());
-        // The client's order decides. libp2p puts ChaCha20 first, which takes several times the processor time of
-        // AES in hardware.
-        if has_aes_instructions() {
-            provider
-                .cipher_suites
-                .sort_by_key(|one| one.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-        }
-        let schemes = provider.signature_verification_algorithms.supported_schemes();
-        let mut config = ClientConfig::builder_with_provider(provider.into())
-            .with_protocol_versions(&[&rustls::version::TLS13])?
+        let provider = self.acceptor.config().crypto_provider();
+        let mut config = ClientConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&[&TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(OnlyPeer { peer, schemes }))
+            .with_custom_certificate_verifier(Verifier::new(Some(peer), provider))
             .with_client_cert_resolver(template.client_auth_cert_resolver);
         config.alpn_protocols = template.alpn_protocols;
         config.resumption = Resumption::disabled();
@@ -99,72 +97,22 @@ pub(crate) fn buffered(stream: TcpStream) -> BufReader<TcpStream> {
     BufReader::with_capacity(READ_BUFFER_BYTES, stream)
 }
 
-fn has_aes_instructions() -> bool {
-    #[cfg(target_arch = "x86_64")]
-    return std::arch::is_x86_feature_detected!("aes");
-    #[cfg(target_arch = "aarch64")]
-    return std::arch::is_aarch64_feature_detected!("aes");
-    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-    false
-}
-
-/// Accepts the server that holds one node key. libp2p-tls checks the certificate and the signature; its own verifier
-/// is private, and comes only with its order of ciphers.
-#[derive(Debug)]
-struct OnlyPeer {
-    peer: PeerId,
-    schemes: Vec<SignatureScheme>,
-}
-
-impl ServerCertVerifier for OnlyPeer {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if intermediates.is_empty() && certificate::parse(end_entity)?.peer_id() == self.peer {
-            Ok(ServerCertVerified::assertion())
-        } else {
-            Err(CertificateError::ApplicationVerificationFailure.into())
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("only TLS 1.3 is enabled".into()))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        certificate::parse(certificate)?.verify_signature(
-            signed.scheme,
-            message,
-            signed.signature(),
-        )?;
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.schemes.clone()
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use rustls::sign::{CertifiedKey, SingleCertAndKey};
+    use rustls::{
+        CipherSuite,
+        sign::{CertifiedKey, SingleCertAndKey},
+    };
 
-    use super::*;
+    use super::{cipher::has_aes_instructions, *};
+
+    /// A certificate of `shown`, with its own private key or another.
+    fn credentials(shown: &Keypair, has_key: bool) -> Arc<SingleCertAndKey> {
+        let (certificate, key) = certificate::generate(shown).unwrap();
+        let key = if has_key { key } else { certificate::generate(shown).unwrap().1 };
+        let key = rustls::crypto::ring::sign::any_supported_type(&key).unwrap();
+        Arc::new(CertifiedKey::new(vec![certificate], key).into())
+    }
 
     /// Connects to a server that shows a certificate of `shown`, with or without that certificate's private key.
     async fn handshake(
@@ -172,12 +120,8 @@ mod tests {
         shown: &Keypair,
         has_key: bool,
     ) -> io::Result<CipherSuite> {
-        let (certificate, key) = certificate::generate(shown).unwrap();
-        let key = if has_key { key } else { certificate::generate(shown).unwrap().1 };
         let mut config = libp2p_tls::make_server_config(shown).unwrap();
-        let key = config.crypto_provider().key_provider.load_private_key(key).unwrap();
-        config.cert_resolver =
-            Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![certificate], key)));
+        config.cert_resolver = credentials(shown, has_key);
         let (near, far) = tokio::io::duplex(1 << 16);
         tokio::spawn(TlsAcceptor::from(Arc::new(config)).accept(far));
         let connector =
@@ -194,5 +138,29 @@ mod tests {
         assert_eq!(suite == CipherSuite::TLS13_AES_128_GCM_SHA256, has_aes_instructions());
         assert!(handshake(expected, &Keypair::generate_ed25519(), true).await.is_err());
         assert!(handshake(expected, &server, false).await.is_err(), "a copied certificate");
+    }
+
+    #[tokio::test]
+    async fn a_client_must_hold_the_key_of_its_certificate() {
+        let (server, client) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
+        let server = Identity::new(server).unwrap();
+        let accept = async |config: ClientConfig| {
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let name = ServerName::try_from("host").unwrap();
+            let connect = TlsConnector::from(Arc::new(config)).connect(name, near);
+            tokio::join!(server.accept(far), connect).0.map(|(_, peer)| peer).ok()
+        };
+        let mut config = libp2p_tls::make_client_config(&client, None).unwrap();
+        assert_eq!(accept(config.clone()).await, Some(client.public().to_peer_id()));
+        config.client_auth_cert_resolver = credentials(&client, false);
+        assert_eq!(accept(config.clone()).await, None, "a copied certificate");
+        let provider = config.crypto_provider();
+        let anonymous = ClientConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&[&TLS13])
+            .unwrap()
+            .dangerous()
+            .with_custom_certificate_verifier(Verifier::new(None, provider))
+            .with_no_client_auth();
+        assert_eq!(accept(anonymous).await, None);
     }
 }
