@@ -238,6 +238,15 @@ pub trait Hypervisor: Send + Sync + 'static {
         self.begin(order).await
     }
 
+    /// As [`Self::begin_parallel`], with enough connections for a link of this many bytes per second.
+    async fn begin_parallel_for(
+        &self,
+        order: MigrationOrder,
+        _capacity: u64,
+    ) -> Result<(), HypervisorError> {
+        self.begin_parallel(order).await
+    }
+
     /// Source: how far the migration has come; `None` if none is under way.
     async fn progress(&self, vm: VmId) -> Result<Option<Progress>, HypervisorError>;
 

@@ -245,11 +245,19 @@ impl Hypervisor for LibvirtHypervisor {
     }
 
     async fn begin(&self, order: MigrationOrder) -> Result<(), HypervisorError> {
-        self.migrations.begin(order, false).await
+        self.migrations.begin(order, None).await
     }
 
     async fn begin_parallel(&self, order: MigrationOrder) -> Result<(), HypervisorError> {
-        self.migrations.begin(order, true).await
+        self.begin_parallel_for(order, 0).await
+    }
+
+    async fn begin_parallel_for(
+        &self,
+        order: MigrationOrder,
+        capacity: u64,
+    ) -> Result<(), HypervisorError> {
+        self.migrations.begin(order, Some(capacity)).await
     }
 
     async fn progress(&self, vm: VmId) -> Result<Option<Progress>, HypervisorError> {

@@ -46,7 +46,7 @@ const CLEANUP_RETRY: Duration = Duration::from_secs(10);
 /// How long a migration waits for its VM's policy before it starts without deduplication.
 const POLICY_WITHIN: Duration = Duration::from_secs(2);
 /// From this capacity on, in bytes per second, one thread of QEMU or of the carrier would be the limit. The carrier cannot
-/// deduplicate parallel streams, but stops that at about this rate anyway.
+/// deduplicate parallel streams.
 const PARALLEL_FROM: u64 = 300_000_000;
 
 /// Where a node can be reached, and by which key it is known.
@@ -341,7 +341,7 @@ impl Means {
         };
         self.deduplicate(id).await;
         let begun = if capacity >= PARALLEL_FROM {
-            self.hypervisor.begin_parallel(order)
+            self.hypervisor.begin_parallel_for(order, capacity)
         } else {
             self.hypervisor.begin(order)
         };

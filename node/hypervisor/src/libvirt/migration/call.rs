@@ -38,7 +38,16 @@ const FURTHER_SLOWDOWN: i32 = 20;
 /// no guest arrives before that. One that did would run without the source's word.
 const BEFORE_POST_COPY: u64 = 1;
 
-const PARALLEL_CONNECTIONS: i32 = 4;
+/// What one thread of QEMU or of the carrier can be expected to carry: 8 Gbit/s.
+const BYTES_PER_SEC_PER_CONNECTION: u64 = 1_000_000_000;
+const FEWEST_CONNECTIONS: u64 = 4;
+/// The carrier takes 64 for a migration, which must include its disks.
+const MOST_CONNECTIONS: u64 = 32;
+
+fn parallel_connections(capacity: u64) -> i32 {
+    capacity.div_ceil(BYTES_PER_SEC_PER_CONNECTION).clamp(FEWEST_CONNECTIONS, MOST_CONNECTIONS)
+        as i32
+}
 
 /// The terms of the switchover that a call is made with.
 pub(super) struct Offer {
@@ -79,6 +88,8 @@ pub(super) struct Call {
     /// MiB per second.
     bandwidth: u64,
     flags: u32,
+    /// Those of multifd.
+    connections: Option<i32>,
     storage: StoragePlan,
 }
 
@@ -112,6 +123,7 @@ impl Call {
                 disks: None,
                 bandwidth: (rate / (1024 * 1024)).max(1),
                 flags,
+                connections: None,
                 storage: StoragePlan::default(),
             });
         }
@@ -128,13 +140,16 @@ impl Call {
             disks,
             bandwidth: if order.post_copy { BEFORE_POST_COPY } else { UNLIMITED },
             flags,
+            connections: None,
             storage: StoragePlan::default(),
         })
     }
 
-    /// Uses multifd. That ignores libvirt's rate limit, which post-copy and direct migration depend on.
-    pub(super) fn parallel_if(mut self, is_wanted: bool) -> Self {
-        if is_wanted && self.bandwidth == UNLIMITED {
+    /// Uses multifd if it is given the link's capacity. That ignores libvirt's rate limit, which post-copy and direct migration depend on.
+    pub(super) fn parallel_for(mut self, capacity: Option<u64>) -> Self {
+        self.connections =
+            capacity.filter(|_| self.bandwidth == UNLIMITED).map(parallel_connections);
+        if self.connections.is_some() {
             self.flags |= sys::VIR_MIGRATE_PARALLEL;
         }
         self
@@ -225,12 +240,8 @@ impl Call {
     fn migrate(&self, domain: &Domain, terms: Terms) -> Result<(), virt::error::Error> {
         let slows = self.flags & sys::VIR_MIGRATE_AUTO_CONVERGE != 0;
         let slowdown = |per_cent| slows.then_some(Integer(per_cent));
-        let is_parallel = self.flags & sys::VIR_MIGRATE_PARALLEL != 0;
         let mut parameters = vec![
-            (
-                sys::VIR_MIGRATE_PARAM_PARALLEL_CONNECTIONS,
-                is_parallel.then_some(Integer(PARALLEL_CONNECTIONS)),
-            ),
+            (sys::VIR_MIGRATE_PARAM_PARALLEL_CONNECTIONS, self.connections.map(Integer)),
             (sys::VIR_MIGRATE_PARAM_URI, self.memory.as_deref().map(Text)),
             (sys::VIR_MIGRATE_PARAM_DISKS_URI, self.disks.as_deref().map(Text)),
             (sys::VIR_MIGRATE_PARAM_PERSIST_XML, self.storage.persistent_xml.as_deref().map(Text)),
@@ -286,6 +297,7 @@ pub(crate) mod tests {
                 disks: Some(format!("unix://{name}-n")),
                 bandwidth: UNLIMITED,
                 flags: 1 | 2 | 8 | 32 | 8192,
+                connections: None,
                 storage: StoragePlan::default(),
             })
         );
@@ -337,5 +349,12 @@ pub(crate) mod tests {
         let (none, one) = (call(Vec::new()), call(vec!["vda".into()]));
         assert_eq!(one.flags & !none.flags, sys::VIR_MIGRATE_NON_SHARED_DISK);
         assert!(none.disks.is_none() && one.disks.is_some());
+    }
+
+    #[test]
+    fn a_faster_link_gets_more_connections() {
+        let connections =
+            [0, 10, 100, 800].map(|gbit: u64| parallel_connections(gbit * 125_000_000));
+        assert_eq!(connections, [4, 4, 13, 32]);
     }
 }

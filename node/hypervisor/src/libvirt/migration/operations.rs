@@ -83,11 +83,11 @@ impl Migrations {
     pub(crate) async fn begin(
         self: &Arc<Self>,
         order: MigrationOrder,
-        is_parallel: bool,
+        parallel_for: Option<u64>,
     ) -> Result<(), HypervisorError> {
         self.arrivals.forget(order.vm);
         self.host.activity.recovered.leaves(order.vm);
-        source::begin(Arc::clone(self), order, is_parallel).await
+        source::begin(Arc::clone(self), order, parallel_for).await
     }
 
     pub(crate) async fn progress(

@@ -58,11 +58,11 @@ type Ended = oneshot::Receiver<Result<(), String>>;
 pub(super) async fn begin(
     migrations: Arc<Migrations>,
     order: MigrationOrder,
-    is_parallel: bool,
+    parallel_for: Option<u64>,
 ) -> Result<(), HypervisorError> {
     let runtime = migrations.host.client.runtime.clone();
     runtime
-        .spawn(start(migrations, order, is_parallel))
+        .spawn(start(migrations, order, parallel_for))
         .await
         .expect("starting a migration does not panic")
 }
@@ -70,7 +70,7 @@ pub(super) async fn begin(
 async fn start(
     migrations: Arc<Migrations>,
     order: MigrationOrder,
-    is_parallel: bool,
+    parallel_for: Option<u64>,
 ) -> Result<(), HypervisorError> {
     let vm = order.vm;
     metadata::refuse_if_pinned(&migrations.host, vm, BEGIN).await?;
@@ -79,7 +79,8 @@ async fn start(
     if order.shut_off {
         return offline::begin(migrations, order).await;
     }
-    let call = Call::new(&order).map_err(|reason| refused(BEGIN, reason))?.parallel_if(is_parallel);
+    let call =
+        Call::new(&order).map_err(|reason| refused(BEGIN, reason))?.parallel_for(parallel_for);
     let busy = || refused(BEGIN, "it is being migrated already");
     let attempt = migrations.host.activity.moves.leave(vm).ok_or_else(busy)?;
     let otherwise = Terms::measured(&order);
