@@ -12,7 +12,7 @@ use crate::{
             failure::Failure,
             sockets,
         },
-        host::{describe, homes, host_checks, volumes},
+        host::{describe, homes, host_checks, residents::Freshness, volumes},
         migration::conclude::conclude,
         needs::{Manifest, exposure::Exposure, volumes::Measures},
         records::arrival::Absence,
@@ -100,7 +100,13 @@ impl Preflight for LibvirtHypervisor {
                 if let Some((own, other)) = manifest.protection.as_mut().zip(on_files.protection) {
                     own.untracked.extend(other.untracked);
                 }
-                let probes = describe::add_evidence(host, &domain, &mut manifest, &probes)?;
+                let probes = describe::add_evidence(
+                    host,
+                    &domain,
+                    &mut manifest,
+                    &probes,
+                    Freshness::Recent,
+                )?;
                 let compared = host.estimates.compared(vm);
                 describe::add_digests(host, &mut manifest, &compared, std::time::Instant::now())?;
                 describe::hold_for_checks(host, probes);
@@ -139,7 +145,7 @@ impl Preflight for LibvirtHypervisor {
                 if manifest.needs_files_at(&host.settings().site) {
                     manifest.put_on_files(&measures)?;
                 }
-                let mut assessment = admission::decide(host, connection, &manifest)?.assessment;
+                let mut assessment = admission::forecast(host, connection, &manifest)?;
                 assessment.way_back.extend(way_back);
                 if let Some(exposure) = exposure {
                     exposure.add_to(&mut assessment, &manifest, &host.settings().site);

@@ -8,7 +8,7 @@ use std::path::Path;
 use roxmltree::{Document, Node};
 use virt::connect::Connect;
 
-use super::{Decision, Proof, decide_with};
+use super::{Decision, Freshness, Proof, decide_with};
 use crate::{
     VmId,
     libvirt::{
@@ -143,7 +143,7 @@ pub(crate) fn recovered(
         persistent_xml: Some(on_files.clone()),
         ..manifest.clone()
     };
-    let decision = decide_with(host, connection, &machine, Proof::Trial)?;
+    let decision = decide_with(host, connection, &machine, Proof::Trial, Freshness::Now)?;
     let is_of_boot = |it: &Finding| decision.boot.iter().any(|boot| boot.code == it.code);
     findings.extend(
         decision.assessment.findings.iter().filter(|it| it.blocks || !is_of_boot(it)).cloned(),

@@ -8,7 +8,7 @@ use super::{Decision, Proof, boots_with_its_disks, examine};
 use crate::{
     libvirt::{
         api::failure::Failure,
-        host::Host,
+        host::{Host, residents::Freshness},
         needs::{Item, Manifest, placement::Action},
     },
     preflight::{Disposition, FileDecision, Finding},
@@ -19,11 +19,12 @@ pub(super) fn decide_data(
     host: &Host,
     connection: &Connect,
     manifest: &Manifest,
+    freshness: Freshness,
 ) -> Result<Option<Decision>, Failure> {
     let examine_items = |is_chosen: &dyn Fn(&Item) -> bool| {
         let mut bare = Manifest { live_xml: None, persistent_xml: None, ..manifest.clone() };
         bare.retain_items(is_chosen);
-        examine(host, connection, &bare, Proof::Trial)
+        examine(host, connection, &bare, Proof::Trial, freshness)
     };
     let mut refused = Vec::new();
     for (index, item) in manifest.items.iter().enumerate().filter(|(_, it)| it.is_in_drive()) {
@@ -42,8 +43,9 @@ pub(super) fn decide_data(
         decision.actions.insert(index, Action::Blocked);
         decision.assessment.files.insert(index, left_out(item));
     }
-    let findings =
-        examine(host, connection, &at_next_boot(manifest), Proof::Trial)?.assessment.findings;
+    let findings = examine(host, connection, &at_next_boot(manifest), Proof::Trial, freshness)?
+        .assessment
+        .findings;
     let warning = |Finding { code, problem, fix, .. }| {
         Finding::warning(&code, format!("its present definition cannot boot there: {problem}"), fix)
     };
@@ -56,13 +58,16 @@ pub(super) fn allows_restart(
     host: &Host,
     connection: &Connect,
     manifest: &Manifest,
+    freshness: Freshness,
 ) -> Result<bool, Failure> {
     let next = at_next_boot(manifest);
     Ok(manifest.run.is_some()
         && next.items.len() < manifest.items.len()
         && manifest.snapshots.is_none()
         && boots_with_its_disks(manifest)
-        && examine(host, connection, &next, Proof::Capabilities)?.assessment.allows_restart)
+        && examine(host, connection, &next, Proof::Capabilities, freshness)?
+            .assessment
+            .allows_restart)
 }
 
 fn at_next_boot(manifest: &Manifest) -> Manifest {

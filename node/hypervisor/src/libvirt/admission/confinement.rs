@@ -7,7 +7,7 @@ use crate::{
     libvirt::{
         api::failure::Failure,
         confine::{self, Inspector},
-        host::Host,
+        host::{Host, residents::Freshness},
         needs::{
             self, Item, Manifest, placement::Action, pools::Pool, rewrite::Rewrite, ties::Ties,
         },
@@ -20,6 +20,7 @@ pub(crate) fn inspector(
     host: &Host,
     connection: &Connect,
     manifest: &Manifest,
+    freshness: Freshness,
 ) -> Result<Inspector, Failure> {
     let (vm, pools) = (manifest.vm, Pool::all(connection)?);
     // Paths are derived from the name.
@@ -27,7 +28,7 @@ pub(crate) fn inspector(
         return Err(Failure::Refused("a VM's name cannot contain a slash".into()));
     }
     let inspector = Inspector::new(host, connection, (vm, &manifest.name), &pools, || {
-        let mut uses = super::uses(host, connection, vm, &pools)?;
+        let mut uses = super::uses(host, connection, vm, freshness)?;
         uses.extend(host.records.other_arrivals(vm).iter().flat_map(Arrival::uses));
         Ok(uses)
     })?;

@@ -16,13 +16,17 @@ use crate::{
     libvirt::{
         api::{failure::Failure, xml},
         disks::volume::Opener,
-        host::{Host, autostart, ties::manager_of_host},
+        host::{
+            Host, autostart,
+            residents::{self, Freshness},
+            ties::manager_of_host,
+        },
         needs::{
             IMAGES_DIRECTORY, Item, Manifest,
             placement::Action,
             pools::Pool,
             references,
-            residents::{Resident, Use},
+            residents::Use,
             rewrite::Rewrite,
             survey,
             ties::{Mark, Ties},
@@ -293,15 +297,14 @@ fn other_user(
     vm: VmId,
     volume: &Volume,
 ) -> Result<Option<String>, Failure> {
-    let residents =
-        Resident::all_but(vm, connection, &host.config.run_directory, &Pool::all(connection)?)?;
+    let residents = residents::others(host, connection, vm, Freshness::Now)?;
     let path = Opener::new(connection, volume)?.path;
     let own = path.map(|it| survey::examine(&it, false)).transpose()?;
-    let is_it = |it: &Use| match &own {
+    let is_it = |it: &&Use| match &own {
         Some(own) => it.path == own.resolved || it.identity.as_ref() == Some(&own.identity),
         None => volume.has_address(&it.path.to_string_lossy()),
     };
-    Ok(residents.into_iter().flat_map(Resident::uses).find(is_it).map(|it| it.vm_name))
+    Ok(residents.iter().flat_map(|it| it.uses()).find(is_it).map(|it| it.vm_name.clone()))
 }
 
 /// A blocker unless a volume can take a VM's disk of this size.

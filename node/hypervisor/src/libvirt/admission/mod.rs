@@ -37,14 +37,13 @@ use crate::{
         api::{calls, domain::id_of, domain_xml, failure::Failure, raw, xml},
         confine::Inspector,
         disks::overlay,
-        host::{Host, autostart, host_checks},
+        host::{
+            Host, autostart, host_checks,
+            residents::{self, Freshness},
+        },
         needs::{
-            self, Manifest, machine, networks,
-            placement::Action,
-            pools::Pool,
-            residents::{Resident, Use},
-            rewrite::Rewrite,
-            volumes::Volume,
+            self, Manifest, machine, networks, placement::Action, pools::Pool, residents::Use,
+            rewrite::Rewrite, volumes::Volume,
         },
         records::arrival::Arrival,
     },
@@ -84,9 +83,21 @@ pub(super) fn decide(
     connection: &Connect,
     manifest: &Manifest,
 ) -> Result<Decision, Failure> {
-    let decision = decide_with(host, connection, manifest, Proof::of(manifest))?;
+    let freshness = if manifest.is_round() { Freshness::Recent } else { Freshness::Now };
+    let decision = decide_with(host, connection, manifest, Proof::of(manifest), freshness)?;
     host.assessed.note(manifest, &decision.assessment);
     Ok(decision)
+}
+
+/// What [`decide`] would find, for one of the many VMs of a survey.
+pub(super) fn forecast(
+    host: &Host,
+    connection: &Connect,
+    manifest: &Manifest,
+) -> Result<Assessment, Failure> {
+    let decision = decide_with(host, connection, manifest, Proof::of(manifest), Freshness::Recent)?;
+    host.assessed.note(manifest, &decision.assessment);
+    Ok(decision.assessment)
 }
 
 /// What shows that this host can provide a VM's virtual hardware.
@@ -109,13 +120,15 @@ fn decide_with(
     connection: &Connect,
     manifest: &Manifest,
     proof: Proof,
+    freshness: Freshness,
 ) -> Result<Decision, Failure> {
-    let mut decision = examine(host, connection, manifest, proof)?;
+    let mut decision = examine(host, connection, manifest, proof, freshness)?;
     if manifest.is_round() && !decision.assessment.passes() {
-        decision = boot_only::decide_data(host, connection, manifest)?.unwrap_or(decision);
+        decision =
+            boot_only::decide_data(host, connection, manifest, freshness)?.unwrap_or(decision);
     } else if !decision.assessment.passes() {
         decision.assessment.allows_restart |=
-            boot_only::allows_restart(host, connection, manifest)?;
+            boot_only::allows_restart(host, connection, manifest, freshness)?;
     }
     Ok(decision)
 }
@@ -125,6 +138,7 @@ fn examine(
     connection: &Connect,
     manifest: &Manifest,
     proof: Proof,
+    freshness: Freshness,
 ) -> Result<Decision, Failure> {
     let pools = Pool::all(connection)?;
     let arrivals = host.records.other_arrivals(manifest.vm);
@@ -146,7 +160,7 @@ fn examine(
     let own = home::of_returning(host, manifest).and_then(|it| it.ties);
     let (mapping, comes_home) = (rewrite.mapping.clone(), own.is_some());
     let (inspector, settings) =
-        (confinement::inspector(host, connection, manifest)?, host.settings());
+        (confinement::inspector(host, connection, manifest, freshness)?, host.settings());
     let mut refusals = confinement::review(&inspector, manifest, &rewrite)?;
     if inspector.enforces() && !refusals.is_empty() {
         let assessment = Assessment {
@@ -180,7 +194,9 @@ fn examine(
         provenance: &host.records.provenance,
         digests: &host.digests,
         find_uses: &|| {
-            uses(host, connection, manifest.vm, &pools).map_err(|failure| failure.to_string())
+            // A round may replace the file that it asks about.
+            let freshness = if manifest.is_round() { Freshness::Now } else { freshness };
+            uses(host, connection, manifest.vm, freshness).map_err(|failure| failure.to_string())
         },
         uses: OnceCell::new(),
         arrivals: &arrivals,
@@ -364,14 +380,11 @@ pub(super) fn uses(
     host: &Host,
     connection: &Connect,
     vm: VmId,
-    pools: &[Pool],
+    freshness: Freshness,
 ) -> Result<Vec<Use>, Failure> {
-    let residents = Resident::all_but(vm, connection, &host.config.run_directory, pools)?;
-    Ok(residents
-        .into_iter()
-        .flat_map(Resident::uses)
-        .chain(host.records.replica_uses(vm))
-        .collect())
+    let residents = residents::others(host, connection, vm, freshness)?;
+    let of_residents = residents.iter().flat_map(|it| it.uses()).cloned();
+    Ok(of_residents.chain(host.records.replica_uses(vm)).collect())
 }
 
 /// The configured mapping, and the directories of pools that have the same name and another path here.

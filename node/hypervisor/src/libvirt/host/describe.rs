@@ -9,7 +9,11 @@ use std::{
 
 use virt::domain::Domain;
 
-use super::{Host, ties, volumes};
+use super::{
+    Host,
+    residents::{self, Freshness},
+    ties, volumes,
+};
 use crate::{
     VmId,
     files::{
@@ -34,7 +38,6 @@ use crate::{
             policy::StoragePolicy,
             pools::Pool,
             references::{self, Reference},
-            residents::Resident,
             survey::Survey,
         },
         records::protection::{self, Protection},
@@ -221,6 +224,7 @@ pub(crate) fn add_evidence(
     domain: &Domain,
     manifest: &mut Manifest,
     probes: &Probes,
+    freshness: Freshness,
 ) -> Result<Vec<Arc<Probe>>, Failure> {
     let connection = domain.connect()?;
     let host_cpu =
@@ -230,12 +234,7 @@ pub(crate) fn add_evidence(
         manifest.processor.clone_from(&host.emulators.get(&connection)?.processor);
     }
     let residents = match manifest.items.iter().any(|item| item.role == Role::Disk) {
-        true => Resident::all_but(
-            manifest.vm,
-            &connection,
-            &host.config.run_directory,
-            &Pool::all(&connection)?,
-        )?,
+        true => residents::others(host, &connection, manifest.vm, freshness)?,
         false => Vec::new(),
     };
     let mut held = Vec::new();

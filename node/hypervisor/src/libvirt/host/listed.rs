@@ -20,6 +20,7 @@ struct Tables {
     is_complete: bool,
     /// Counts libvirt's events.
     revision: u64,
+    last_event: u64,
     /// The last full description of each.
     vms: BTreeMap<VmId, Vm>,
     consents: BTreeMap<VmId, Consent>,
@@ -108,11 +109,18 @@ impl Listed {
         self.tables().domains.get(&vm).map_or(0, |it| it.revision)
     }
 
+    /// Changes with each event of any domain. `None` if events may have been missed.
+    pub(crate) fn last_event(&self) -> Option<u64> {
+        let tables = self.tables();
+        tables.is_complete.then_some(tables.last_event)
+    }
+
     /// The domain may have changed, or be new.
     pub(crate) fn outdate(&self, vm: VmId) {
         let mut tables = self.tables();
         tables.revision += 1;
         let revision = tables.revision;
+        tables.last_event = revision;
         let domain = tables.domains.entry(vm).or_default();
         (domain.revision, domain.is_unchanged) = (revision, false);
     }

@@ -15,6 +15,7 @@ pub(crate) mod obstacles;
 pub(crate) mod page_sources;
 pub(super) mod policies;
 pub(super) mod programs;
+pub(crate) mod residents;
 pub(super) mod started;
 pub(super) mod state_digests;
 pub(super) mod switches;
@@ -60,6 +61,7 @@ pub(crate) struct Host {
     pub(crate) trials: trials::Trials,
     pub(crate) estimates: Estimates,
     pub(crate) listed: Listed,
+    residents: residents::Residents,
     pub(crate) assessed: page_sources::Assessed,
     pub(crate) failed_boots: failed_boots::FailedBoots,
     pub(crate) waiting_boots: waiting_boots::WaitingBoots,
@@ -90,6 +92,7 @@ impl Host {
             trials: trials::Trials::default(),
             estimates: Estimates::default(),
             listed: Listed::default(),
+            residents: residents::Residents::default(),
             assessed: page_sources::Assessed::default(),
             failed_boots: failed_boots::FailedBoots::default(),
             waiting_boots: waiting_boots::WaitingBoots::default(),

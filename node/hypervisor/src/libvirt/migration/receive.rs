@@ -18,7 +18,7 @@ use crate::{
             staging::{self, Staged},
         },
         durable,
-        host::{Host, homes},
+        host::{Host, homes, residents::Freshness},
         needs::{
             self, Item,
             placement::{Action, Placement},
@@ -92,7 +92,8 @@ impl Receiver<'_> {
             _ => None,
         }))?;
         self.refresh_pools()?;
-        let inspector = confinement::inspector(self.host, &self.connection, &self.manifest)?;
+        let inspector =
+            confinement::inspector(self.host, &self.connection, &self.manifest, Freshness::Now)?;
         finish.snapshots.iter().try_for_each(|it| inspector.admit(&it.xml))?;
         if self.decision.comes_home {
             homes::prepare_ports(self.host, self.manifest.vm)?;
@@ -181,7 +182,7 @@ impl Receiver<'_> {
             inherited.lineage = lineage;
         }
         // The copy may have taken hours.
-        let uses = admission::uses(self.host, &self.connection, vm, &Pool::all(&self.connection)?)?;
+        let uses = admission::uses(self.host, &self.connection, vm, Freshness::Now)?;
         let mut asides = Vec::new();
         for Ready { path, occupant, staged, origin, is_link } in &ready {
             if let Some(user) = uses.iter().find(|user| user.path == *path) {

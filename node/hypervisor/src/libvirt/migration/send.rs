@@ -28,7 +28,7 @@ use crate::{
         },
         disks::overlay,
         durable,
-        host::{Host, describe, homes},
+        host::{Host, describe, homes, residents::Freshness},
         needs::{self, Item, Kind, Local, Manifest, rewrite},
         records::departure::Departure,
         replicas::{
@@ -123,8 +123,13 @@ fn exchange<'a>(
     let snapshots = snapshots::read(&domain)?;
     let memory_bytes = if order.shut_off { 0 } else { domain.info()?.max_mem * 1024 };
     // New probes: an older one might have reached another site by replication.
-    let probes =
-        describe::add_evidence(&migrations.host, &domain, &mut manifest, &Probes::default())?;
+    let probes = describe::add_evidence(
+        &migrations.host,
+        &domain,
+        &mut manifest,
+        &Probes::default(),
+        Freshness::Now,
+    )?;
     let channel = transfer.connect(socket).map_err(at(socket))?;
     let Acceptance { assessment, rewrite, mirrors_holes, takes_changes, takes_batches, .. } =
         offer(&migrations.host, &channel, &mut manifest)?;

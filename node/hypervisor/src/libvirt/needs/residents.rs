@@ -6,6 +6,7 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    sync::OnceLock,
 };
 
 use virt::{connect::Connect, domain::Domain, sys};
@@ -32,6 +33,7 @@ pub(crate) struct Resident {
     vm: VmId,
     name: String,
     references: Vec<Reference>,
+    uses: OnceLock<Vec<Use>>,
 }
 
 /// One VM's use of one file or device.
@@ -49,14 +51,14 @@ pub(crate) struct Use {
 
 impl Resident {
     pub(crate) fn all_but(
-        except: VmId,
+        except: Option<VmId>,
         connection: &Connect,
         run_directory: &Path,
         pools: &[Pool],
     ) -> Result<Vec<Self>, Failure> {
         let mut residents = Vec::new();
         for domain in connection.list_all_domains(0)? {
-            let Some(vm) = id_of(&domain).filter(|vm| *vm != except) else { continue };
+            let Some(vm) = id_of(&domain).filter(|vm| Some(*vm) != except) else { continue };
             let texts = match definitions(&domain, vm, run_directory) {
                 Err(Failure::Libvirt(error)) if calls::is_absent(&error) => continue,
                 texts => texts?,
@@ -70,9 +72,13 @@ impl Resident {
                     false => references::of_domain(root.first("domain").unwrap_or(root), pools),
                 });
             }
-            residents.push(Self { vm, name: domain.name()?, references });
+            residents.push(Self { vm, name: domain.name()?, references, uses: OnceLock::new() });
         }
         Ok(residents)
+    }
+
+    pub(crate) fn vm(&self) -> VmId {
+        self.vm
     }
 
     /// The VM's name, if its definition has it write to this path. Does not touch its storage, which may hang.
@@ -80,10 +86,14 @@ impl Resident {
         self.references.iter().any(|one| one.written_path() == Some(path)).then_some(&self.name)
     }
 
-    /// Everything in its chains.
-    pub(crate) fn uses(self) -> Vec<Use> {
+    /// Everything in its chains, as of the first call.
+    pub(crate) fn uses(&self) -> &[Use] {
+        self.uses.get_or_init(|| self.follow_chains())
+    }
+
+    fn follow_chains(&self) -> Vec<Use> {
         let mut survey = Survey::default();
-        let named = self.references.into_iter().map(|one| Reference { optional: false, ..one });
+        let named = self.references.iter().map(|one| Reference { optional: false, ..one.clone() });
         survey.add(named.collect(), false);
         survey.errors.retain(|(_, error)| error.kind() != io::ErrorKind::NotFound);
         let uses = survey.items.iter().map(|item| Use {

@@ -30,8 +30,8 @@ use crate::{
         api::{calls, failure::Failure},
         disks::{memory_bitmaps::Nodes, overlay},
         durable,
-        host::{Host, describe},
-        needs::{self, Item, Local, Manifest, Purpose, pools::Pool},
+        host::{Host, describe, residents::Freshness},
+        needs::{self, Item, Local, Manifest, Purpose},
         records::{
             arrival::{Arrival, Inherited},
             departure::Handover,
@@ -189,7 +189,7 @@ fn is_needed_here(
     vm: VmId,
     handover: &Handover,
 ) -> Result<bool, Failure> {
-    let mut uses = admission::uses(host, connection, vm, &Pool::all(connection)?)?;
+    let mut uses = admission::uses(host, connection, vm, Freshness::Now)?;
     uses.extend(host.records.other_arrivals(vm).iter().flat_map(Arrival::uses));
     let items = handover.commit.described.manifest.items.iter();
     let mut disks =

@@ -32,7 +32,7 @@ use crate::{
         disks::retired,
         disks::{overlay, staging},
         drill, durable, hold,
-        host::{Host, describe, homes},
+        host::{Host, describe, homes, residents::Freshness},
         needs::{Item, Role, policy, pools::Pool, rewrite, volumes::Measures},
         records::{
             arrival::Arrival,
@@ -243,7 +243,7 @@ fn plan(
             "to use it anyway, see \"A damaged replica\" in recovery.md",
         ));
     }
-    let mut uses = admission::uses(host, connection, vm, &Pool::all(connection)?)?;
+    let mut uses = admission::uses(host, connection, vm, Freshness::Now)?;
     uses.extend(host.records.other_arrivals(vm).iter().flat_map(Arrival::uses));
     findings.extend(storage::check_unused(&replica, &uses));
 

@@ -34,7 +34,7 @@ use crate::{
     libvirt::{
         activity::{interrupt::Interrupt, outgoing::Transfer, phase::Work},
         api::{calls, failure::Failure},
-        host::{Host, describe, homes, volumes},
+        host::{Host, describe, homes, residents::Freshness, volumes},
         needs::{Manifest, Purpose, Role},
         records::replica::Commit,
         support::milliseconds,
@@ -91,8 +91,13 @@ pub(super) fn run(
     overlaid::look_through(&replication.host, &mut manifest)?;
 
     let channel = FileChannel::new(stream);
-    let probes =
-        describe::add_evidence(&replication.host, &domain, &mut manifest, &Probes::default())?;
+    let probes = describe::add_evidence(
+        &replication.host,
+        &domain,
+        &mut manifest,
+        &Probes::default(),
+        Freshness::Recent,
+    )?;
     let assessment = sender::offer(&replication.host, &channel, &mut manifest)?.assessment;
     drop(probes);
     let (transfer, mut sent) = (Transfer::for_round(interrupt), None);

@@ -13,8 +13,8 @@ use crate::{
         admission::{self, presence},
         api::{calls, failure::Failure},
         disks::overlay::is_open,
-        host::Host,
-        needs::{pools::Pool, residents::Use},
+        host::{Host, residents::Freshness},
+        needs::residents::Use,
         records::{
             arrival::Arrival,
             replica::{self, Replica, backlog_of},
@@ -45,7 +45,7 @@ pub(super) fn refuse_if_used(
     if replica.disk_files().next().is_none() {
         return Ok(());
     }
-    let uses = admission::uses(host, connection, NO_VM, &Pool::all(connection)?)?;
+    let uses = admission::uses(host, connection, NO_VM, Freshness::Now)?;
     Failure::unless_clear(check_unused(replica, &uses))
 }
 
@@ -73,7 +73,7 @@ pub(super) fn release(
     mut spare: Vec<PathBuf>,
 ) -> Result<(), Failure> {
     let _alone = host.records.admit_alone();
-    let mut uses = admission::uses(host, connection, NO_VM, &Pool::all(connection)?)?;
+    let mut uses = admission::uses(host, connection, NO_VM, Freshness::Now)?;
     uses.extend(host.records.other_arrivals(vm).iter().flat_map(Arrival::uses));
     while !spare.is_empty() {
         // A chain goes from its top.
