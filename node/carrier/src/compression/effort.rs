@@ -12,7 +12,7 @@ const LONGEST_DELAY: Duration = Duration::from_millis(10);
 /// The level stays while compression delays the stream for less than a fifth of the time.
 const IDLE_WEIGHT: f64 = 0.25;
 /// Raw blocks beside compression that is this many times as fast as the link would cost many bytes, and gain little time.
-const RAW_IS_FUTILE_FROM: f64 = 4.0;
+const RAW_IS_FUTILE_FROM: f64 = 2.0;
 const LOWEST: f64 = 0.25;
 const HIGHEST: f64 = 4.0;
 
@@ -46,7 +46,7 @@ impl Queue {
     }
 }
 
-/// The effort of one substream. It begins at the highest level.
+/// The effort of one substream. By default it begins at the highest level.
 #[derive(Debug)]
 pub(super) struct Effort {
     /// The level at a half-full queue, with a fraction.
@@ -60,6 +60,8 @@ impl Default for Effort {
 }
 
 impl Effort {
+    pub(super) const NONE: Self = Self { bias: LOWEST };
+
     pub(super) fn level(&self, queue: Queue) -> Level {
         match self.bias + queue.excess() / 2.0 {
             ..1.0 => Level::Raw,

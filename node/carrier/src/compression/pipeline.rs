@@ -70,6 +70,11 @@ impl Pipeline {
         }
     }
 
+    /// Compresses nothing until the queue shows that the link is the limit.
+    pub(crate) fn begin_raw(&mut self) {
+        self.effort = Effort::NONE;
+    }
+
     /// From now on the queue has this length. `is_delayed` says whether a block waits for room here.
     pub(crate) fn observe(&mut self, queue: Queue, is_delayed: bool) {
         let now = Instant::now();

@@ -44,7 +44,7 @@ pub(super) async fn send(mv: &Arc<Move>, number: u32, socket: OwnedReadHalf) -> 
     // The destination's answer says whether the first block may have a checksum.
     let mut lanes = mv.lanes_changed.subscribe();
     while mv.is_source() && mv.features.get().is_none() && lanes.changed().await.is_ok() {}
-    let sender = Sender {
+    let mut sender = Sender {
         mv,
         number,
         socket,
@@ -57,6 +57,10 @@ pub(super) async fn send(mv: &Arc<Move>, number: u32, socket: OwnedReadHalf) -> 
         burst_bytes: 0,
         ended: None,
     };
+    // Each connection would otherwise spend a tenth of a second on finding that the link is too fast.
+    if !can_hash_for(mv.share().rate_bytes_per_sec) {
+        sender.compression.begin_raw();
+    }
     sender.run().await
 }
 
