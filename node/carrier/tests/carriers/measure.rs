@@ -1,6 +1,6 @@
 //! Measurements, for people to read: `cargo test --release -p lifeboat-carrier -- --ignored --nocapture`.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
