@@ -166,7 +166,7 @@ mod tests {
     fn the_link_stays_busy_at_the_highest_level_that_the_cores_allow() {
         for (link, cores, least, most) in [
             (12.5, 1.0, Level::Stream, Level::Stream),
-            (125.0, 0.5, Level::Raw, Level::Fast),
+            (125.0, 0.3, Level::Raw, Level::Fast),
             (125.0, 1.0, Level::Fast, Level::Strong),
             (125.0, 8.0, Level::Strong, Level::Stream),
             (600.0, 16.0, Level::Strong, Level::Stream),
@@ -177,6 +177,17 @@ mod tests {
             let within: f64 = outcome.levels[least as usize..=most as usize].iter().sum();
             assert!(outcome.link_use > 0.99 && within > 0.99, "{link} {cores} {outcome:?}");
         }
+    }
+
+    #[test]
+    fn raw_blocks_fill_the_link_only_while_compression_is_under_twice_as_fast() {
+        let [slower, faster] = [0.5, 0.6].map(|cores| {
+            let mut model = Model::new(cores);
+            model.run(125.0 * MB, 1.0);
+            model.run(125.0 * MB, 5.0)
+        });
+        assert!(slower.link_use > 0.98 && slower.levels[Level::Raw as usize] > 0.1, "{slower:?}");
+        assert_eq!(faster.levels[Level::Raw as usize], 0.0, "{faster:?}");
     }
 
     #[test]
