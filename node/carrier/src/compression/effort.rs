@@ -14,6 +14,7 @@ const IDLE_WEIGHT: f64 = 0.25;
 /// Raw blocks beside compression that is this many times as fast as the link would cost many bytes, and gain little time.
 const RAW_IS_FUTILE_FROM: f64 = 2.0;
 const LOWEST: f64 = 0.25;
+const FAST_AT_EMPTY_QUEUE: f64 = 2.0;
 const HIGHEST: f64 = 4.0;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,10 +84,12 @@ impl Effort {
         self.adjust(time.as_secs_f64() * weight);
     }
 
-    /// A block of this size is compressed at [`Level::Fast`].
+    /// A block of this size is compressed at [`Level::Fast`]. That keeps the level from falling, and earns no higher one.
     pub(super) fn note_fast_block(&mut self, bytes: usize, queue: Queue) {
         let link_seconds = bytes as f64 / queue.share_bytes_per_sec.max(1) as f64;
-        self.adjust(link_seconds.min(STEP.as_secs_f64()) / RAW_IS_FUTILE_FROM);
+        let most = self.bias.max(FAST_AT_EMPTY_QUEUE);
+        self.adjust(link_seconds / RAW_IS_FUTILE_FROM);
+        self.bias = self.bias.min(most);
     }
 
     fn adjust(&mut self, seconds: f64) {
