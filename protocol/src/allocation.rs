@@ -1,13 +1,11 @@
-//! Shares follow need: the link is filled with whole VM-sized shares down the common order.
+//! Divides a link among the VMs, in their order. Each gets as much as it can use.
 //!
 //! Invariants:
 //! - the shares of a link never add up to more than its tokens;
-//! - *head first*: no VM gets tokens while one before it in the order that could use them waits. One that needs more than
-//!   those under way leave over cannot: until it has that, VMs go before it that will be over by then;
-//! - a VM that is about to finish, or is switching over, keeps what it needs; the next one is begun
-//!   just so early that its first bytes flow when the last ones of that have flowed, so that
-//!   set-up and switchover never leave the link idle, and nothing is under way for longer than it must. Where VMs
-//!   take less time than that, several share the link, as many as fill it.
+//! - *head first*: no VM gets tokens while an earlier one that could use them waits. A VM whose floor exceeds the free
+//!   tokens cannot use them, so VMs that will finish before it could start may pass it;
+//! - a VM that is about to finish, or is switching over, keeps what it needs. The next one starts just early enough
+//!   for its set-up to end when the link becomes free. VMs that take less time than that share the link.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -20,60 +18,54 @@ use crate::{
     units::{BytesPerSec, LINK_TOKENS, scaled},
 };
 
-/// Tokens of all, where one VM at a time has the link, with which the next VM is set up while the last
-/// one finishes: its connections and first windows need few, and whatever it has the other one lacks. With
-/// less its streams have not gained speed when the link is theirs.
+/// Tokens for the next VM's set-up while the previous one finishes, if one VM at a time has the link. More slow the
+/// previous VM. With fewer, the new streams are still in slow start when the link becomes free.
 pub(crate) const STARTER: Constant<u16> = Name::Starter.of(50);
-/// Tokens below which no further VM is started on what the others leave over, if it can make use of as
-/// many: it would be under way all the longer for it, and the link gains less than a tenth. With more a
-/// larger part of the link stays idle where no VM can fill it.
+/// Fewest free tokens on which a further VM starts. With fewer, it takes very long and the link gains under a tenth.
+/// With more, a larger part of the link stays idle.
 pub(crate) const WORTH_STARTING: Constant<u16> = Name::WorthStarting.of(100);
-/// The same for a VM whose interfaces or streams carry less than that, as a part of what they carry, thousandths. With
-/// less it takes much longer than it must, with more a link that many such VMs share keeps what the last one lacks.
+/// The same for a VM whose interfaces or streams carry less than that, in thousandths of what they carry. With less,
+/// it takes much longer than necessary. With more, a link that many such VMs share is not filled.
 pub(crate) const WORTH_OF_BEST_PERMILLE: Constant<u32> = Name::WorthOfBest.of(750).near(1000);
-/// Tokens that a VM keeps for its switchover once its last pages should have flowed: for the state of
-/// its devices, and for pages that took longer than expected, at no worse than four times that. More leaves
-/// as much of the link idle at each switchover.
+/// Tokens that a VM keeps for its switchover once its last pages are due: for device state, and for late pages. More
+/// leave that part of the link idle at each switchover.
 pub(crate) const SWITCHING: Constant<u16> = Name::Switching.of(250);
-/// Part of its floor that a VM must have to begin, thousandths: a share is rounded to tokens and may change
-/// by a slice. Less begins guests that outrun their share; more lets them wait for the last token.
+/// Part of its floor that a VM needs to start, in thousandths. Shares are rounded, and may change by a slice. With
+/// less, guests start that cannot converge. With more, they wait for the last token.
 pub(crate) const ENOUGH_PERMILLE: Constant<u64> = Name::Enough.of(900).near(1000);
-/// Time until tokens have changed hands, besides round trips: the next division, and the spacing of
-/// two messages. Less, and the link is idle before each VM; more, and two are under way that share it.
+/// Time to pass tokens to another host, without round trips: the next allocation, and the spacing of two messages.
+/// With less, the link idles before each VM. With more, two VMs share it.
 pub(crate) const HANDOVER: Constant<Duration> = Name::Handover.of(Duration::from_millis(120));
-/// The same in half round trips: the lower table to the one, its word that it goes by it, the
-/// higher table to the other. Less and more do what they do for [`HANDOVER`].
+/// The same in half round trips: the reduced grant, its confirmation, and the new grant. See [`HANDOVER`].
 pub(crate) const HANDOVER_HALF_ROUND_TRIPS: Constant<u32> = Name::HandoverHalfRoundTrips.of(3);
-/// Round trips after its first bytes in which a VM's streams carry next to nothing, since each begins
-/// with a small window and doubles it in every round trip. Of some eight that slow start takes only these
-/// are spent beside the one that ends: more takes from that what the link gains, less leaves a gap.
+/// Round trips of TCP's slow start, of about eight, that overlap with the previous VM. More slow that VM, and fewer
+/// leave a gap.
 pub(crate) const SLOW_START_ROUND_TRIPS: Constant<u32> = Name::SlowStartRoundTrips.of(2);
-/// Round trips that a VM's streams take until they carry a good part of a fast link: sixteen begin with ten segments each, and
-/// double that each time. VMs that are over sooner go several at a time. With less they leave more of the link idle; with more
-/// each is under way for longer than it must.
+/// Round trips until a VM's sixteen streams carry a good part of a fast link. VMs that finish sooner migrate several
+/// at a time. With fewer, more of the link is idle. With more, each VM takes longer than necessary.
 pub(crate) const GAINING_SPEED_ROUND_TRIPS: Constant<u32> = Name::GainingSpeedRoundTrips.of(4);
 
-/// What one VM gets.
+/// One VM's share of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Share {
-    /// The host that it leaves.
+    /// Its source.
     pub source: NodeId,
-    /// The host that it goes to, or would; see [`HeadVm::end`](crate::message::HeadVm).
+    /// Its destination, or the likely one; see [`HeadVm::end`](crate::message::HeadVm).
     pub to: Option<NodeId>,
     /// The VM.
     pub vm: VmId,
     /// Tokens of the link.
     pub tokens: u16,
-    /// The same once those that are about to finish have done so; zero if it is one of them.
+    /// Its tokens once the VMs that are about to finish have done so. Zero if it is one of them.
     pub soon: u16,
 }
 
-/// How long it takes until tokens have changed hands.
+/// The time to pass tokens to another host.
 fn handover(tuning: Tuning, round_trip: Duration) -> Duration {
     tuning.of(HANDOVER) + round_trip * tuning.of(HANDOVER_HALF_ROUND_TRIPS) / 2
 }
 
-/// How long before the end of one VM the first of those that wait is begun.
+/// How long before the end of one VM the first waiting one starts.
 fn lead(tuning: Tuning, round_trip: Duration, order: &[Contender]) -> Duration {
     let setup = order.iter().find(|one| one.waits()).map(|one| one.vm.setup());
     let slow_start = round_trip * tuning.of(SLOW_START_ROUND_TRIPS);
@@ -91,21 +83,21 @@ pub fn allocate(
 ) -> Vec<Share> {
     let times = Times {
         lead: lead(tuning, round_trip, order),
-        gaining: round_trip * tuning.of(GAINING_SPEED_ROUND_TRIPS),
+        slow_start_time: round_trip * tuning.of(GAINING_SPEED_ROUND_TRIPS),
     };
     divide(tuning, capacity, width, times, order)
 }
 
-/// What a start takes. Nothing, if it is only to be known how many VMs share the link between two of them.
+/// The delays of a start. They are zero when only the steady number of migrations is wanted.
 #[derive(Clone, Copy, Default)]
 struct Times {
-    /// So long before its first bytes can flow a VM is begun.
+    /// From the start until the first bytes are sent.
     lead: Duration,
-    /// So long its streams gain speed.
-    gaining: Duration,
+    /// The duration of TCP's slow start.
+    slow_start_time: Duration,
 }
 
-/// The same with what a start takes.
+/// [`allocate`] with given delays.
 fn divide(
     tuning: Tuning,
     capacity: BytesPerSec,
@@ -113,18 +105,18 @@ fn divide(
     times: Times,
     order: &[Contender],
 ) -> Vec<Share> {
-    let Times { lead, gaining } = times;
+    let Times { lead, slow_start_time } = times;
     let each = LINK_TOKENS.div_ceil(width.max(1));
     let part = |tokens: Constant<u16>| tuning.of(tokens).div_ceil(width.max(1));
     let mut left = LINK_TOKENS;
-    // The same once those that are about to finish have done so.
+    // The free tokens once the VMs that are about to finish have done so.
     let mut left_soon = LINK_TOKENS;
     let mut shares: Vec<Share> = Vec::new();
-    // What those have then that will not be over by then.
+    // The shares of the other VMs at that time.
     let mut later: Vec<Share> = Vec::new();
-    // What they leave to set the next ones up with: no use to those that are under way.
+    // Tokens that finishing VMs release for the next set-up. Running migrations do not get them.
     let mut set_aside = 0;
-    // How long one that waits will lack tokens that it needs: what is over by then may go before it.
+    // How long a waiting VM will lack its floor. VMs that finish within that time may pass it.
     let mut gap: Option<Duration> = None;
     for (index, contender) in order.iter().enumerate() {
         if left == 0 {
@@ -134,31 +126,31 @@ fn divide(
         let limits = Limits::of(capacity, contender);
         let others_wait = index + 1 < order.len();
         let floor = tokens_for(capacity, vm.floor);
-        // One that is over before its streams have gained speed uses on the mean no more than that.
-        let brief = if gaining.is_zero() {
+        // A VM that finishes within slow start gets only its mean rate.
+        let brief = if slow_start_time.is_zero() {
             LINK_TOKENS
         } else {
-            tokens_for(capacity, BytesPerSec::measured(vm.whole, vm.setup() + gaining))
+            tokens_for(capacity, BytesPerSec::measured(vm.whole, vm.setup() + slow_start_time))
         };
         let wanted = |most: u16| most.min(each.min(brief).max(floor));
         let all = wanted(limits.most(&shares)).min(left);
         let soon = wanted(limits.most(&later)).min(left_soon);
-        let over_within = |time| finishes_within(time, capacity.share(all), contender);
-        // A guest that is left less than it rewrites is never about to finish.
+        let ends_within = |time| finishes_within(time, capacity.share(all), contender);
+        // A guest whose share is below its dirty rate would never finish.
         let all_but_starter = all.saturating_sub(part(STARTER)).max(all / 2).max(floor.min(all));
         let (tokens, soon) = match vm.stage {
-            // Its pages should all have flowed.
-            Stage::Switching if others_wait && over_within(Duration::ZERO) => {
+            // Its last pages are due.
+            Stage::Switching if others_wait && ends_within(Duration::ZERO) => {
                 (all.min(part(SWITCHING)), 0)
             }
-            Stage::Switching | Stage::Moving if others_wait && over_within(lead) => {
+            Stage::Switching | Stage::Moving if others_wait && ends_within(lead) => {
                 set_aside += all - all_but_starter;
                 (all_but_starter, 0)
             }
             Stage::Switching => (all, soon),
-            // Nobody could begin beside it.
+            // No other VM could start beside it.
             Stage::Moving if left_soon - soon < part(WORTH_STARTING) => (all, soon),
-            // One of which nothing flows yet is still being set up.
+            // It is still being set up.
             Stage::Moving if vm.rate.0 == 0 => {
                 (all.min(left.saturating_sub(set_aside).max(part(STARTER))), soon)
             }
@@ -176,7 +168,7 @@ fn divide(
                     gap = Some(gap.map_or(free, |gap| gap.min(free)));
                     continue;
                 }
-                // Its source is busy with another one: one further down may do better.
+                // Its source is busy with another VM, so a later one may do better.
                 if soon < worth && !shares.is_empty() {
                     continue;
                 }
@@ -195,7 +187,7 @@ fn divide(
             later.push(Share { tokens: soon, ..share });
         }
     }
-    // What nobody further down could use goes to the first that can.
+    // Unused tokens go to the first migration that can use them.
     for contender in order.iter().filter(|one| !one.waits()) {
         if left == 0 {
             break;
@@ -210,7 +202,7 @@ fn divide(
     shares
 }
 
-/// How long it takes until so many tokens more are free, as those with shares end.
+/// The time until finishing VMs have freed the `lacking` tokens.
 fn free_after(
     capacity: BytesPerSec,
     lacking: u16,
@@ -231,8 +223,7 @@ fn free_after(
     enough.map_or(Duration::ZERO, |(time, _)| time)
 }
 
-/// How many VMs would be under way if `capacity` could be divided, between the moments in which one
-/// ends and the next begins.
+/// How many VMs would migrate at once with this `capacity`, apart from overlaps at their ends.
 pub fn under_way(
     tuning: Tuning,
     capacity: BytesPerSec,
@@ -250,10 +241,10 @@ pub fn under_way(
     divide(tuning, capacity, width, Times::default(), &lasting).len()
 }
 
-/// What a VM can make use of, in tokens.
+/// The most tokens that a VM can use.
 struct Limits<'a> {
     contender: &'a Contender,
-    /// What its streams and interfaces carry of it; what its source's interface carries of all, and its destination's.
+    /// The limits of the VM itself, of its source's interface, and of its destination's.
     most: [u16; 3],
 }
 
@@ -268,7 +259,7 @@ impl<'a> Limits<'a> {
         Self { contender, most: [alone, source, destination] }
     }
 
-    /// The most besides what it has, and what all others have that pass through the same interfaces.
+    /// The tokens that it can use beyond the `shares` of itself and of the VMs on the same interfaces.
     fn most(&self, shares: &[Share]) -> u16 {
         let Contender { source, vm, .. } = self.contender;
         let mut left = self.most;
@@ -364,7 +355,7 @@ mod tests {
 
     /// Each of two interfaces carries a little more than half of the link.
     #[test]
-    fn what_one_leaves_that_ends_is_for_the_next_and_not_for_another_that_moves() {
+    fn tokens_of_a_finishing_vm_go_to_the_next_and_not_to_a_running_one() {
         let interface = BytesPerSec(CAPACITY.0 * 27 / 50);
         let through_an_interface = |number, stage, bytes| {
             let mut one = contender(number, stage, bytes, 0);
@@ -384,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn of_those_that_take_less_time_than_to_gain_speed_as_many_share_the_link_as_fill_it() {
+    fn vms_that_finish_within_slow_start_share_the_link() {
         let brief = |number, stage| {
             let mut one = contender(number, stage, 8 << 20, 0);
             one.vm.whole = 8 << 20;
@@ -402,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_pages_have_the_link_until_they_should_have_flowed() {
+    fn a_switchover_has_the_link_until_its_last_pages_are_due() {
         let next = contender(2, Stage::Moving, 1 << 28, 0);
         assert_eq!(tokens(&[contender(1, Stage::Switching, 1 << 20, 0), next]), [950, 50]);
         assert_eq!(tokens(&[contender(1, Stage::Switching, 0, 0), next]), [250, 750]);
@@ -465,7 +456,7 @@ mod tests {
 
     /// The first has a quarter of the link, and takes long.
     #[test]
-    fn what_is_over_before_the_next_has_its_floor_goes_before_that() {
+    fn a_vm_may_pass_one_that_waits_longer_for_its_floor() {
         let mut slow = contender(1, Stage::Moving, 2 << 30, 0);
         slow.vm.most = BytesPerSec(CAPACITY.0 / 4);
         let dirty = contender(2, Stage::Queued, 1 << 28, 45_000_000);

@@ -7,6 +7,7 @@ pub(crate) mod allocations;
 pub(crate) mod assignments;
 pub(crate) mod cut_off;
 pub(crate) mod estimator;
+mod gaps;
 mod interfaces;
 pub(crate) mod issuing;
 mod memory;
@@ -22,7 +23,7 @@ use alloc::vec::Vec;
 use core::{ops::Deref, time::Duration};
 
 use self::{
-    allocations::ReceivedAllocation, assignments::Turns, cut_off::CutOffSenders,
+    allocations::ReceivedAllocation, assignments::Turns, cut_off::CutOffSenders, gaps::Gaps,
     replication::Demands, samples::Samples, sender::Assignment,
 };
 use crate::{
@@ -64,6 +65,7 @@ pub(crate) struct State {
     received_allocations: Map<LinkId, ReceivedAllocation>,
     cut_off: CutOffSenders,
     demands: Demands,
+    gaps: Gaps,
 }
 
 impl State {
@@ -90,6 +92,7 @@ impl State {
             received_allocations: Map::new(),
             cut_off: CutOffSenders::new(),
             demands: Demands::default(),
+            gaps: Gaps::default(),
         }
     }
 }
@@ -161,6 +164,12 @@ impl Bandwidth<'_, &mut State> {
             if let Some(capacity) = self.state.capacities.get_mut(&gossip.link) {
                 fx.reschedule_if(capacity.adopt(gossip));
             }
+        }
+        for report in heartbeat.links.iter().filter(|it| self.state.issuers.contains_key(&it.link))
+        {
+            let usable = self.state.capacities.get(&report.link).map(Capacity::usable);
+            let reported = (report, &heartbeat.queue.head[..]);
+            self.state.gaps.note(now, from, reported, usable.unwrap_or_default());
         }
         let me = (self.local.me, self.local.incarnation);
         for accepted in heartbeat.accepted.iter().filter(|one| one.issuer == self.local.me) {

@@ -159,6 +159,10 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
     }
 
     pub(super) fn shares(&self, now: Instant, link: LinkId, order: &[Contender]) -> Vec<Share> {
+        self.state.gaps.fill(now, link, order, |order| self.allocate(now, link, order))
+    }
+
+    fn allocate(&self, now: Instant, link: LinkId, order: &[Contender]) -> Vec<Share> {
         if order.is_empty() {
             return Vec::new();
         }

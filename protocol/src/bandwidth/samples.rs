@@ -24,27 +24,27 @@ pub(crate) const BELIEVED_FOR: Constant<Duration> = Name::BelievedFor.of(Duratio
 pub(crate) struct Samples {
     all: Map<LinkId, (Instant, LinkSample)>,
     /// Since when this host has had more tokens of a link than it can use.
-    spares_since: Map<LinkId, Instant>,
+    unused_since: Map<LinkId, Instant>,
     believed_for: Duration,
 }
 
 impl Samples {
     pub(crate) fn new(tuning: Tuning) -> Self {
-        Self { all: Map::new(), spares_since: Map::new(), believed_for: tuning.of(BELIEVED_FOR) }
+        Self { all: Map::new(), unused_since: Map::new(), believed_for: tuning.of(BELIEVED_FOR) }
     }
 
     pub(crate) fn take_in(&mut self, now: Instant, sample: LinkSample) {
         self.all.insert(sample.link, (now, sample));
         if sample.held_back == HeldBack::Source {
-            self.spares_since.entry(sample.link).or_insert(now);
+            self.unused_since.entry(sample.link).or_insert(now);
         } else {
-            self.spares_since.remove(&sample.link);
+            self.unused_since.remove(&sample.link);
         }
     }
 
     /// Since when this host has had more tokens of a link than it can use, if it has.
-    pub(crate) fn spares_since(&self, link: LinkId) -> Option<Instant> {
-        self.spares_since.get(&link).copied()
+    pub(crate) fn unused_since(&self, link: LinkId) -> Option<Instant> {
+        self.unused_since.get(&link).copied()
     }
 
     /// What is known of a link now.

@@ -117,16 +117,16 @@ mod tests {
     #[test]
     fn unused_share_is_measured_in_wire_bytes_and_returns_when_the_ratio_falls() {
         let mut departure = moving();
-        let spares_since = Some(departure.progressed_at);
+        let unused_since = Some(departure.progressed_at);
         for _ in 0..40 {
             let now = tick(&mut departure, 5 * MIB, 0, MIB / 4);
-            departure.watch_flow(now, GRANTED, spares_since);
+            departure.watch_flow(now, GRANTED, unused_since);
         }
         assert_eq!(departure.limit, Some(BytesPerSec(2 * MIB)), "it sends 20 MiB/s as 1 MiB/s");
         // Now nothing shrinks, and it uses all that it has.
         let now = tick(&mut departure, MIB / 2, 0, MIB / 2);
         departure.watch_flow(now, BytesPerSec(2 * MIB), None);
-        assert_eq!((departure.limit, departure.stands_still(now)), (None, false));
+        assert_eq!((departure.limit, departure.is_stalled(now)), (None, false));
     }
 
     #[test]

@@ -197,7 +197,7 @@ pub struct Departure {
     /// The most that it can make use of, where that is less than its streams and interfaces carry.
     pub(crate) limit: Option<BytesPerSec>,
     /// Whether people have been told that it stands still.
-    pub(crate) told_still: bool,
+    pub(crate) stall_reported: bool,
     /// Whether people were told that somebody else was moving it.
     pub(crate) told_foreign: bool,
     /// Whether nothing of it runs here and a complete copy waits there, and the guest may have
@@ -232,7 +232,7 @@ pub(crate) enum GivingUp {
     /// Its destination was not heard.
     Silence,
     /// Nothing of it flowed.
-    StandsStill,
+    Stalled,
     /// Its link is so slow that it is out sooner by another one.
     SlowLink,
     /// Its guest stood still for too long.
@@ -363,11 +363,11 @@ impl Departure {
             _ => false,
         };
         if self.held && !held && self.is_copying() {
-            if now.since(self.flowed_at) >= stall::STANDS_STILL_AFTER {
+            if now.since(self.flowed_at) >= stall::STALLED_AFTER {
                 self.patience.begin_anew(self.progress.pass);
             }
             // Its destination is back, and it has time to flow.
-            (self.flowed_at, self.told_still) = (now, false);
+            (self.flowed_at, self.stall_reported) = (now, false);
         }
         core::mem::replace(&mut self.held, held) != held
     }
@@ -386,7 +386,7 @@ impl Departure {
         if counted(&progress) != counted(&self.progress)
             || progress.remaining < self.progress.remaining
         {
-            if now.since(self.flowed_at) >= stall::STANDS_STILL_AFTER {
+            if now.since(self.flowed_at) >= stall::STALLED_AFTER {
                 self.patience.begin_anew(progress.pass);
             } else {
                 let passes = progress.pass.saturating_sub(self.progress.pass);
@@ -425,7 +425,7 @@ impl Departure {
     pub(crate) fn carried(&mut self, now: Instant, wire: u64) {
         // One count of the carrier may have come in before another that was made earlier.
         let more = wire.saturating_sub(self.progress.wire);
-        let shows = more >= stall::SHOWS_FLOW;
+        let shows = more >= stall::LEAST_PROGRESS_BYTES;
         if shows || !self.guest_is_paused() {
             self.progress.wire += more;
         }

@@ -1,100 +1,96 @@
-//! Moves that do not use what they are given: a hypervisor that hangs, or that is slower than its share.
+//! Migrations that do not use their share, because the hypervisor hangs or is slow.
 //!
 //! Invariants:
-//! - what a move cannot use is the others': from a while on it asks for little more than flows of it, and
-//!   for enough to show when it flows again;
-//! - one of which nothing flows is given up when that can help, and people are told of it.
+//! - such a migration soon asks for little more than it sends, but for enough to show when it recovers;
+//! - a stalled migration is reported, and aborted once another attempt may do better.
 
 use core::time::Duration;
 
 use super::{Departure, GivingUp, Phase};
 use crate::{effects::Effects, message::Stage, time::Instant, units::BytesPerSec};
 
-/// How long nothing of a move may flow, although it may, before it counts as standing still: longer than
-/// a hypervisor looks through memory for what was rewritten, and half of the ten seconds for which a link
-/// may be idle while VMs wait.
-pub(super) const STANDS_STILL_AFTER: Duration = Duration::from_secs(5);
-/// How long it stands still before people are told: most hiccups are over by then.
-const TOLD_AFTER: Duration = Duration::from_secs(10);
-/// How long it stands still at least before it is given up where another destination takes it. What has flowed
-/// is lost by that: so it waits for as long as it takes to send that again.
+/// Time without progress after which a migration counts as stalled. It is longer than a scan for dirty pages, and half
+/// of the ten seconds for which a link may be idle while VMs wait.
+pub(super) const STALLED_AFTER: Duration = Duration::from_secs(5);
+/// Time after which a stall is reported. Most brief ones are over by then.
+const REPORTED_AFTER: Duration = Duration::from_secs(10);
+/// Shortest stall before an abort, if another destination accepts the VM. An abort loses what was sent, so the
+/// migration also waits for as long as resending that would take.
 const ELSEWHERE_AFTER: Duration = Duration::from_secs(15);
-/// The same where there is none, and at most: a new attempt at the same one may do better.
+/// Longest stall before an abort. A new attempt at the same destination may do better.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 /// How long a source waits for its destination to check files or start QEMU. A loaded host takes 40 s and more.
 pub const DESTINATION_STARTS_WITHIN: Duration = Duration::from_secs(120);
-/// What a move that stands still asks for: enough to be seen to flow again within a second, whatever
-/// blocks a hypervisor writes in.
-const SHOWS_LIFE: BytesPerSec = BytesPerSec(64 * 1024);
-/// The same while its guest is paused, when only a carrier counts, which sends in larger pieces.
-const PAUSED_SHOWS_LIFE: BytesPerSec = BytesPerSec(256 * 1024);
-/// Bytes on the wire that show that the last pages of a paused guest flow: what carriers say to each other within
-/// [`STANDS_STILL_AFTER`] is less.
-pub(super) const SHOWS_FLOW: u64 = 16 * 1024;
-/// How long a host must say that it has tokens to spare before a slow move is given fewer.
+/// The rate that a stalled migration asks for. It shows progress within a second, whatever the hypervisor's block
+/// size.
+pub(crate) const STALLED_RATE: BytesPerSec = BytesPerSec(64 * 1024);
+/// The same while the guest is paused. Only the carrier counts bytes then, and it sends larger blocks.
+const STALLED_PAUSED_RATE: BytesPerSec = BytesPerSec(256 * 1024);
+/// Bytes on the wire that count as progress. The carriers' control traffic within [`STALLED_AFTER`] is less.
+pub(super) const LEAST_PROGRESS_BYTES: u64 = 16 * 1024;
+/// How long a host must report unused tokens before its slow migration gets fewer.
 const SLOW_FOR: Duration = Duration::from_secs(5);
 
-/// Whether a grant is so large that what does not flow under it stands still.
+/// Whether a grant is large enough for a lack of progress to count as a stall.
 pub(crate) fn may_flow(granted: BytesPerSec) -> bool {
-    granted >= SHOWS_LIFE
+    granted >= STALLED_RATE
 }
 
 impl Departure {
-    /// Whether its memory is being copied, as far as is known: its hypervisor may have fallen silent.
+    /// Whether its memory is being copied, as far as is known. The hypervisor may be unresponsive.
     pub(crate) fn is_copying(&self) -> bool {
         let silent = matches!(self.phase, Phase::Deciding { .. }) && self.may_flow;
         self.paused_at.is_none() && (self.phase == Phase::Moving || silent)
     }
 
-    /// Whether its guest is paused and what is left of it may still flow.
+    /// Whether its guest is paused and the last pages may still be in transit.
     pub(crate) fn sends_last_pages(&self) -> bool {
         self.guest_is_paused() && self.stage() == Some(Stage::Switching)
     }
 
-    /// Time passes under a grant; `spares_since`: since when its host says that it has more tokens than
-    /// its moves can use.
+    /// Updates the migration's rate limit. `unused_since` is the time since which its host has reported unused tokens.
     pub(crate) fn watch_flow(
         &mut self,
         now: Instant,
         granted: BytesPerSec,
-        spares_since: Option<Instant>,
+        unused_since: Option<Instant>,
     ) {
         self.usage.note(now, self.bytes_sent());
-        // What its hypervisor did not tell before it paused the guest says nothing of the switchover.
-        // Where no carrier counts, nobody knows whether it flows.
+        // Missing reports from before the pause say nothing about the switchover. Without a carrier's counters, its
+        // progress is unknown.
         let counted = self.progress.wire > 0;
         let paused = self.paused_at.filter(|_| counted && self.sends_last_pages());
-        if paused.is_some_and(|at| now.since(at.max(self.flowed_at)) >= STANDS_STILL_AFTER) {
+        if paused.is_some_and(|at| now.since(at.max(self.flowed_at)) >= STALLED_AFTER) {
             // Its hypervisor hangs in the switchover.
-            self.limit = Some(PAUSED_SHOWS_LIFE);
+            self.limit = Some(STALLED_PAUSED_RATE);
             return;
         }
         if !self.is_copying() || self.held || self.limit.is_none() && !may_flow(granted) {
             self.limit = None;
-            // How long nothing has flowed of a paused guest counts on, and so it does towards a silent destination.
+            // The stall timer keeps running for a paused guest, and for an unreachable destination.
             if self.paused_at.is_none() && !(self.held && self.is_copying()) {
-                (self.flowed_at, self.told_still) = (now, false);
+                (self.flowed_at, self.stall_reported) = (now, false);
             }
             return;
         }
-        // What its host had to spare before it flowed says nothing of it.
-        let since = self.flows_since.zip(spares_since).map(|(flows, spares)| flows.max(spares));
+        // Tokens that were unused before the first byte say nothing about this migration.
+        let since = self.flows_since.zip(unused_since).map(|(flows, spares)| flows.max(spares));
         let twice = self.usage.peak().max(self.wire_rate()).permille(2000);
         let slow = since.is_some_and(|since| now.since(since) >= SLOW_FOR)
             && (self.limit.is_some() || twice < granted);
         self.limit = match () {
             // The hypervisor may be waiting behind data that the carrier still sends.
-            () if self.stands_still(now) => {
-                Some(self.usage.latest().permille(2000).max(SHOWS_LIFE))
+            () if self.is_stalled(now) => {
+                Some(self.usage.latest().permille(2000).max(STALLED_RATE))
             }
-            () if slow => Some(twice.max(SHOWS_LIFE)),
+            () if slow => Some(twice.max(STALLED_RATE)),
             () => None,
         };
     }
 
-    /// Whether nothing of it flows although it may.
-    pub(crate) fn stands_still(&self, now: Instant) -> bool {
-        self.is_copying() && now.since(self.flowed_at) >= STANDS_STILL_AFTER
+    /// Whether it makes no progress although it has bandwidth.
+    pub(crate) fn is_stalled(&self, now: Instant) -> bool {
+        self.is_copying() && now.since(self.flowed_at) >= STALLED_AFTER
     }
 
     /// Whether the hypervisor waits for a destination that is alive to check files or start QEMU.
@@ -102,15 +98,16 @@ impl Departure {
         self.progress.pass == 0 && self.progress.remaining > 0 && !self.held
     }
 
-    /// Whether it has stood still for so long that people are told.
-    pub(crate) fn stands_still_long(&self, now: Instant) -> bool {
-        let after = if self.awaits_destination() { DESTINATION_STARTS_WITHIN } else { TOLD_AFTER };
+    /// Whether the stall has lasted long enough to be reported.
+    pub(crate) fn is_stalled_long(&self, now: Instant) -> bool {
+        let after =
+            if self.awaits_destination() { DESTINATION_STARTS_WITHIN } else { REPORTED_AFTER };
         self.is_copying() && now.since(self.flowed_at) >= after
     }
 
-    /// Gives it up once it has stood still for so long that another attempt may do better. `again`: how long it takes to
-    /// send as much to another destination, if one takes it.
-    pub(crate) fn give_up_standing(
+    /// Aborts it once another attempt may do better. `again` is the time to resend its progress to another
+    /// destination, if one accepts the VM.
+    pub(crate) fn abort_if_stalled(
         &mut self,
         now: Instant,
         again: Option<Duration>,
@@ -120,9 +117,9 @@ impl Departure {
             true => DESTINATION_STARTS_WITHIN,
             false => again.unwrap_or(AGAIN_AFTER).clamp(ELSEWHERE_AFTER, AGAIN_AFTER),
         };
-        let stands = self.is_copying() && now.since(self.flowed_at) >= after;
-        if stands && self.giving_up.is_none() {
-            self.abort(GivingUp::StandsStill, fx);
+        let stalled = self.is_copying() && now.since(self.flowed_at) >= after;
+        if stalled && self.giving_up.is_none() {
+            self.abort(GivingUp::Stalled, fx);
         }
     }
 }
@@ -156,9 +153,9 @@ mod tests {
             let mut departure = moving();
             departure.progressed(at(1), Tuning::default(), Progress { pass, ..progress(0) });
             departure.watch_flow(at(seconds), BytesPerSec(10 * MIB), None);
-            departure.give_up_standing(at(seconds), Some(Duration::ZERO), &mut Effects::default());
-            assert_eq!(departure.limit, Some(SHOWS_LIFE));
-            assert_eq!(departure.stands_still_long(at(seconds)), stalled);
+            departure.abort_if_stalled(at(seconds), Some(Duration::ZERO), &mut Effects::default());
+            assert_eq!(departure.limit, Some(STALLED_RATE));
+            assert_eq!(departure.is_stalled_long(at(seconds)), stalled);
             assert_eq!(departure.giving_up.is_some(), stalled);
         }
     }
@@ -172,7 +169,7 @@ mod tests {
                 departure.happened(at(second), Tuning::default(), sent, fx);
                 departure.tick(at(second), &Default::default(), true, false, Duration::ZERO, fx);
             }
-            assert_eq!((departure.stands_still(at(20)), departure.is_moving()), (stalls, !stalls));
+            assert_eq!((departure.is_stalled(at(20)), departure.is_moving()), (stalls, !stalls));
             assert_eq!(departure.renewed_at, at(20), "the reservation is kept either way");
         }
     }
@@ -185,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_still_asks_for_little_until_it_flows() {
+    fn a_stalled_migration_asks_for_little_until_it_recovers() {
         let mut departure = moving();
         let granted = BytesPerSec(10 * MIB);
         departure.progressed(at(1), Default::default(), progress(MIB));
@@ -193,35 +190,38 @@ mod tests {
         assert_eq!(departure.limit, None);
         departure.progressed(at(6), Default::default(), progress(MIB));
         departure.watch_flow(at(6), granted, None);
-        assert_eq!(departure.limit, Some(SHOWS_LIFE));
-        // The little that it is given then does not make it flow.
+        assert_eq!(departure.limit, Some(STALLED_RATE));
+        // It stays stalled while its grant is too small to show progress.
         departure.watch_flow(at(7), BytesPerSec(0), None);
-        assert_eq!(departure.limit, Some(SHOWS_LIFE));
+        assert_eq!(departure.limit, Some(STALLED_RATE));
         departure.progressed(at(8), Default::default(), progress(2 * MIB));
-        departure.watch_flow(at(8), SHOWS_LIFE, None);
+        departure.watch_flow(at(8), STALLED_RATE, None);
         assert_eq!(departure.limit, None);
     }
 
     #[test]
-    fn what_nothing_is_granted_does_not_stand_still_unless_its_destination_is_silent() {
+    fn a_migration_without_a_grant_stalls_only_if_its_destination_is_unreachable() {
         let mut departure = moving();
         departure.progressed(at(1), Default::default(), progress(MIB));
-        for (held, stands) in [(false, false), (true, true)] {
+        for (held, stalled) in [(false, false), (true, true)] {
             departure.held = held;
             departure.watch_flow(at(20), BytesPerSec(0), None);
-            assert_eq!(departure.stands_still(at(20)), stands);
+            assert_eq!(departure.is_stalled(at(20)), stalled);
             departure.flowed_at = at(1);
         }
     }
 
     #[test]
-    fn what_hangs_in_its_switchover_leaves_the_link_to_others() {
+    fn a_hung_switchover_leaves_the_link_to_others() {
         let mut departure = moving();
         let (tuning, fx) = (Tuning::default(), &mut Effects::default());
         departure.happened(at(1), tuning, DepartureEvent::GuestPaused, fx);
-        for (second, sent, expect) in
-            [(2, MIB, None), (6, MIB, None), (7, MIB, Some(PAUSED_SHOWS_LIFE)), (8, 2 * MIB, None)]
-        {
+        for (second, sent, expect) in [
+            (2, MIB, None),
+            (6, MIB, None),
+            (7, MIB, Some(STALLED_PAUSED_RATE)),
+            (8, 2 * MIB, None),
+        ] {
             departure.happened(at(second), tuning, DepartureEvent::Sent(sent), fx);
             departure.watch_flow(at(second), BytesPerSec(10 * MIB), None);
             assert_eq!(departure.limit, expect, "after {second} s");
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_told_before_the_switchover_does_not_count() {
+    fn missing_reports_before_the_switchover_do_not_count() {
         let mut departure = moving();
         let (tuning, fx) = (Tuning::default(), &mut Effects::default());
         departure.happened(at(19), tuning, DepartureEvent::Sent(MIB), fx);
@@ -237,17 +237,17 @@ mod tests {
         departure.watch_flow(at(21), BytesPerSec(10 * MIB), None);
         assert_eq!(departure.limit, None);
         departure.watch_flow(at(25), BytesPerSec(10 * MIB), None);
-        assert_eq!(departure.limit, Some(PAUSED_SHOWS_LIFE));
+        assert_eq!(departure.limit, Some(STALLED_PAUSED_RATE));
     }
 
     #[test]
-    fn what_flows_slowly_does_not_hang() {
+    fn a_slow_switchover_is_not_a_stall() {
         let mut departure = moving();
         let (tuning, fx) = (Tuning::default(), &mut Effects::default());
         departure.happened(at(1), tuning, DepartureEvent::Sent(MIB), fx);
         departure.happened(at(1), tuning, DepartureEvent::GuestPaused, fx);
         for second in 2..30 {
-            let wire = MIB + second * SHOWS_FLOW / 3;
+            let wire = MIB + second * LEAST_PROGRESS_BYTES / 3;
             departure.happened(at(second), tuning, DepartureEvent::Sent(wire), fx);
             // Its hypervisor has nothing left to send, and still answers.
             let same = Progress { wire, ..departure.progress };
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_counts_does_not_hang() {
+    fn a_switchover_without_counters_is_not_a_stall() {
         let mut departure = moving();
         let (tuning, fx) = (Tuning::default(), &mut Effects::default());
         departure.happened(at(1), tuning, DepartureEvent::GuestPaused, fx);
@@ -268,17 +268,17 @@ mod tests {
     }
 
     #[test]
-    fn what_may_not_flow_does_not_stand_still() {
+    fn time_without_a_grant_does_not_count_towards_a_stall() {
         let mut departure = moving();
         for second in 1..30 {
             departure.watch_flow(at(second), BytesPerSec(0), None);
         }
         departure.watch_flow(at(31), BytesPerSec(10 * MIB), None);
-        assert!(!departure.stands_still(at(31)));
+        assert!(!departure.is_stalled(at(31)));
     }
 
     #[test]
-    fn what_begins_on_a_host_that_had_tokens_to_spare_is_not_slow() {
+    fn tokens_that_were_unused_before_the_start_do_not_count() {
         let mut departure = moving();
         departure.began_at = at(100);
         departure.flowed_at = at(100);
@@ -310,11 +310,11 @@ mod tests {
             departure.watch_flow(at(second), granted, None);
         }
         assert_eq!(departure.limit, Some(BytesPerSec(MIB)));
-        assert!(departure.stands_still(at(10)), "the hypervisor has made no progress");
+        assert!(departure.is_stalled(at(10)), "the hypervisor has made no progress");
     }
 
     #[test]
-    fn what_is_slow_asks_for_twice_what_flows_while_its_host_has_tokens_to_spare() {
+    fn a_slow_migration_asks_for_twice_its_rate_while_tokens_are_unused() {
         let mut departure = moving();
         let granted = BytesPerSec(10 * MIB);
         for second in 1..10 {
@@ -322,7 +322,7 @@ mod tests {
             departure.watch_flow(at(second), granted, Some(at(1)));
         }
         assert_eq!(departure.limit, Some(BytesPerSec(2 * MIB)));
-        // With twice as much it still has some to spare: that does not lift it.
+        // Tokens are still unused at the limit, so the limit stays.
         departure.progressed(at(10), Default::default(), progress(10 * MIB));
         departure.watch_flow(at(10), BytesPerSec(2 * MIB), Some(at(1)));
         assert_eq!(departure.limit, Some(BytesPerSec(2 * MIB)));

@@ -3,7 +3,7 @@
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 
-use super::{Departure, GivingUp, Phase, Remedy, patience::Patience, stall::SHOWS_FLOW};
+use super::{Departure, GivingUp, Phase, Remedy, patience::Patience, stall::LEAST_PROGRESS_BYTES};
 use crate::{
     effects::Effects,
     ids::{EvacuationId, LinkId, MoveId, NodeId},
@@ -174,7 +174,7 @@ impl Departure {
             let before = self.progress.wire;
             self.carried(now, bytes);
             let flowed = self.progress.wire - before;
-            if self.is_copying() && flowed >= SHOWS_FLOW {
+            if self.is_copying() && flowed >= LEAST_PROGRESS_BYTES {
                 (self.heard_at, self.flowed_at) = (now, now);
             }
             if self.guest_is_paused() && flowed > 0 {
@@ -452,7 +452,7 @@ impl Departure {
             was_passed_over: false,
             flowed_at: now,
             limit: None,
-            told_still: false,
+            stall_reported: false,
             told_foreign: false,
             orphaned: false,
             yields: false,

@@ -263,7 +263,7 @@ impl Migrations<'_, &mut State> {
         let reason = match giving_up {
             Some(GivingUp::Silence) if up => Transfer::BrieflyUnreachable { there: &there }.text(),
             Some(GivingUp::Silence) => Transfer::Unreachable { there: &there }.text(),
-            Some(GivingUp::StandsStill) => Transfer::NoData { there: &there }.text(),
+            Some(GivingUp::Stalled) => Transfer::NoData { there: &there }.text(),
             Some(GivingUp::SlowLink) => Transfer::SlowLink { there: &there }.text(),
             Some(GivingUp::PausedTooLong) => Transfer::DowntimeExceeded { there: &there }.text(),
             Some(GivingUp::Outruns(Remedy::PostCopy)) => Cause::NeedsPostCopy.into(),
@@ -274,13 +274,13 @@ impl Migrations<'_, &mut State> {
         if was_stopped {
             self.state.restarts.failed.insert(vm, (evacuation, reason.clone()));
         }
-        let stood_still = giving_up == Some(GivingUp::StandsStill);
+        let has_stalled = giving_up == Some(GivingUp::Stalled);
         let next_remedy = match giving_up {
             Some(GivingUp::Outruns(remedy)) => Some(remedy),
             _ => None,
         };
         let outruns = next_remedy.is_some();
-        let over_it = if stood_still { self.behind_the_same_link(now, to) } else { Vec::new() };
+        let over_it = if has_stalled { self.behind_the_same_link(now, to) } else { Vec::new() };
         let retry = self.state.retries.entry(vm).or_default();
         retry.failures += 1;
         retry.sent = retry.sent.saturating_add(sent);
@@ -288,7 +288,7 @@ impl Migrations<'_, &mut State> {
         let doublings = if begun && !outruns { (retry.failures - 1).min(5) } else { 0 };
         let pause = self.local.config.retry * (1 << doublings);
         retry.not_before = now + pause.min(LONGEST_PAUSE);
-        let for_long = stood_still && elsewhere;
+        let for_long = has_stalled && elsewhere;
         let passed_over = now + if for_long { STOOD_STILL_FOR } else { REFUSED_FOR };
         if let Some(remedy) = next_remedy {
             retry.remedy = remedy;
@@ -312,7 +312,7 @@ impl Migrations<'_, &mut State> {
         };
         let code = match giving_up {
             Some(GivingUp::Silence) => Code::HostUnreachable,
-            Some(GivingUp::StandsStill) => Code::MigrationStalled,
+            Some(GivingUp::Stalled) => Code::MigrationStalled,
             Some(GivingUp::SlowLink) => Code::LinkSlow,
             Some(GivingUp::PausedTooLong) => Code::DowntimeExceeded,
             Some(GivingUp::Outruns(_)) => Code::NotConverging,

@@ -25,7 +25,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         let mut any = false;
         moving.all(|one| {
             any = true;
-            one.stands_still(now)
+            one.is_stalled(now)
         }) && any
     }
 
@@ -56,7 +56,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         let link = site.and_then(|site| self.local.directory.route(self.local.site, site));
         let targets = self.own_targets(now).unwrap_or_default();
         let flows =
-            |one: &Departure| Some(one.link) == link && one.is_moving() && !one.stands_still(now);
+            |one: &Departure| Some(one.link) == link && one.is_moving() && !one.is_stalled(now);
         let (behind, others): (Vec<_>, Vec<_>) =
             targets.into_iter().partition(|target| Some(target.link) == link);
         if others.is_empty() || self.state.departures.all().any(flows) {
@@ -78,23 +78,24 @@ impl Migrations<'_, &mut State> {
             }
             return;
         }
-        let stands_long = departure.stands_still_long(now);
-        let again = if stands_long { self.time_elsewhere(now, departure) } else { None };
+        let is_stalled_long = departure.is_stalled_long(now);
+        let again = if is_stalled_long { self.time_elsewhere(now, departure) } else { None };
         let granted = self.bandwidth.granted().get(&link).filter(|(_, until)| *until > now);
         let granted = granted.map_or(BytesPerSec(0), |(rate, _)| *rate);
-        let spares_since = self.bandwidth.samples().spares_since(link);
+        let unused_since = self.bandwidth.samples().unused_since(link);
         let Some(departure) = self.state.departures.get_mut(vm) else { return };
         let before = departure.limit;
-        departure.watch_flow(now, granted, spares_since);
+        departure.watch_flow(now, granted, unused_since);
         if departure.limit.is_some() != before.is_some() {
             fx.urgent();
         }
         // If no reachable host accepts the VM, the migration waits as long as its carrier does.
         if !departure.held || again.is_some() {
-            departure.give_up_standing(now, again, fx);
+            departure.abort_if_stalled(now, again, fx);
         }
         // `watch_flow` discounts time without a grant, as after a stall of this daemon.
-        if departure.stands_still_long(now) && !core::mem::replace(&mut departure.told_still, true)
+        if departure.is_stalled_long(now)
+            && !core::mem::replace(&mut departure.stall_reported, true)
         {
             let evacuation = departure.evacuation;
             let departure = departure.clone();

@@ -88,7 +88,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
                 }
                 .text()
             ],
-            phase if departure.stands_still_long(now) => {
+            phase if departure.is_stalled_long(now) => {
                 let how = match phase {
                     _ if departure.ahead => StallPhase::PostCopy,
                     Phase::Moving => StallPhase::PreCopy,

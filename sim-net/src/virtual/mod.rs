@@ -11,6 +11,7 @@
 //! - Nothing here reads a clock, a file or a socket; [`scenario::read`] alone opens files.
 
 mod bounds;
+mod bursts;
 pub mod calibration;
 mod carrier;
 pub mod checks;

@@ -19,6 +19,7 @@ use lifeboat_protocol::{
 
 use super::{
     MILLISECOND, SECOND, World,
+    bursts::Bursts,
     carrier::Meter,
     event::Event,
     host::Host,
@@ -71,6 +72,7 @@ pub(crate) struct Move {
     pub(crate) post_copy: PostCopy,
     /// The end whose QEMU process hangs. Nothing flows meanwhile.
     pub(crate) hung: Option<End>,
+    bursts: Option<Bursts>,
     /// Bytes still to be sent in this round.
     pub(crate) remaining: f64,
     pub(crate) sent: f64,
@@ -106,6 +108,11 @@ impl Move {
     /// Whether the source ignores an abort: it hangs, or waits with a paused guest for a destination that hangs.
     fn ignores_abort(&self) -> bool {
         self.hung == Some(End::Source) || self.hung.is_some() && self.paused()
+    }
+
+    pub(crate) fn is_in_gap(&self, now: u64) -> bool {
+        let is_first_pass = self.stage == Stage::Copying && self.round == 1;
+        is_first_pass && self.bursts.is_some_and(|bursts| bursts.is_in_gap(now))
     }
 
     fn dirty_rate(&self) -> f64 {
@@ -178,6 +185,7 @@ impl World {
             stage: Stage::Opening { until: self.now + setup },
             post_copy: PostCopy::Off,
             hung: None,
+            bursts: self.bursty.contains(&id.vm).then(|| Bursts::new(self.links[link].capacity)),
             remaining: self.bytes_to(&vm, to),
             sent: 0.0,
             weight: 100,
@@ -370,7 +378,8 @@ impl World {
         demands.extend(from_one.iter().filter(arrives).map(|&(_, index)| {
             let one = &self.moves[index];
             let reach = f64::from(line.streams(one.streams, left)) * line.ramped(one.ramp);
-            let ready = if one.hung.is_some() { 0.0 } else { one.remaining };
+            let ready =
+                if one.hung.is_some() || one.is_in_gap(self.now) { 0.0 } else { one.remaining };
             Demand { index, rate: reach.min(ready / seconds), reach }
         }));
         let ours = &mut demands[first..];
@@ -449,6 +458,9 @@ impl World {
             one.remaining -= bytes;
             one.sent += bytes;
             one.round_sent += bytes;
+            if let Some(bursts) = &mut one.bursts {
+                bursts.note_sent(self.now, one.sent);
+            }
             one.ramp = self.links[link].grown(one.ramp, seconds);
             let (from, to) = (one.from, one.to);
             self.links[link].carried += bytes;

@@ -34,6 +34,8 @@ pub(crate) struct Queue {
     pub(crate) bytes: usize,
     pub(crate) limit_bytes: usize,
     pub(crate) share_bytes_per_sec: u64,
+    /// Whether the share is so large that saving bytes only pays once the link has shown itself to be the limit.
+    pub(crate) is_fast: bool,
 }
 
 impl Queue {
@@ -76,7 +78,7 @@ impl Effort {
     pub(super) fn pass(&mut self, time: Duration, queue: Queue, is_delayed: bool) {
         let (time, weight) = match queue.excess() {
             excess if excess > 0.0 => (time, excess),
-            excess if is_delayed || self.level(queue) == Level::Raw => {
+            excess if is_delayed || queue.is_fast && self.level(queue) == Level::Raw => {
                 (time.min(LONGEST_DELAY), excess)
             }
             _ => (time, IDLE_WEIGHT),
@@ -132,6 +134,7 @@ mod tests {
                 bytes: bytes as usize,
                 limit_bytes: limit as usize,
                 share_bytes_per_sec: link as u64,
+                is_fast: link > 1000.0 * MB,
             };
             let (mut now, mut sent, mut counts) = (0.0, 0.0, [0.0; 4]);
             while now < seconds {
@@ -206,6 +209,13 @@ mod tests {
         model.run(3000.0 * MB, 2.0);
         model.run(12.5 * MB, 0.3);
         assert_eq!(model.run(12.5 * MB, 2.0).levels, [0.0, 0.0, 0.0, 1.0]);
+    }
+
+    #[test]
+    fn compression_returns_after_a_burst_although_the_source_is_slower_than_the_link() {
+        let mut model = Model { source: 100.0 * MB, effort: Effort::NONE, ..Model::new(1.0) };
+        model.run(125.0 * MB, 0.5);
+        assert_eq!(model.run(125.0 * MB, 2.0).levels[Level::Raw as usize], 0.0);
     }
 
     #[test]

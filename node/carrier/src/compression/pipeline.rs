@@ -171,7 +171,8 @@ mod tests {
     };
 
     const PEER: Peer = Peer { knows_streams: true, verifies: true };
-    const EMPTY: Queue = Queue { bytes: 0, limit_bytes: 1 << 20, share_bytes_per_sec: 1 << 30 };
+    const EMPTY: Queue =
+        Queue { bytes: 0, limit_bytes: 1 << 20, share_bytes_per_sec: 1 << 30, is_fast: true };
 
     #[tokio::test]
     async fn blocks_of_all_levels_come_out_in_their_order() {

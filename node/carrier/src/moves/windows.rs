@@ -73,6 +73,7 @@ impl Move {
                 bytes: if self.window_full(&core) { ahead } else { ready },
                 limit_bytes: ahead,
                 share_bytes_per_sec: rate,
+                is_fast: !super::bottleneck::can_hash_for(rate),
             },
             is_link_idle: ready == 0,
             backlog_bytes: part_of(rate, self.path_rtt() + lead).max(LEAST_AHEAD),

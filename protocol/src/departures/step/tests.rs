@@ -138,7 +138,7 @@ fn the_copy_of_a_stopped_guest_is_named_unless_that_ran_on_and_is_undefined() {
         departure.destination_has(Instant(1), Copy::Paused, false, &mut fx);
         departure.looked(Instant(2), copy, false, &mut fx);
         departure.watch_flow(later, BytesPerSec(1 << 30), None);
-        assert_eq!((departure.stands_still_long(later), departure.orphaned), (false, expect));
+        assert_eq!((departure.is_stalled_long(later), departure.orphaned), (false, expect));
     }
 }
 

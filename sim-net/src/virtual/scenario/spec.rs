@@ -19,6 +19,9 @@ pub struct Spec {
     /// Names of the VMs whose policy allows post-copy. Default: none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub post_copy: Vec<String>,
+    /// Names of the VMs that have nothing to send for 40 % of their first pass. Default: none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub bursty: Vec<String>,
     /// Faults that wait for a moment of a migration.
     #[serde(rename = "trigger", skip_serializing_if = "Vec::is_empty")]
     pub triggers: Vec<Trigger>,
@@ -47,6 +50,7 @@ pub struct Spec {
 #[serde(default)]
 struct Extra {
     post_copy: Vec<String>,
+    bursty: Vec<String>,
     trigger: Vec<Trigger>,
     operator: Operator,
     protect: Vec<Protection>,
@@ -55,8 +59,16 @@ struct Extra {
     permits: bool,
 }
 
-const EXTRA_KEYS: [&str; 7] =
-    ["post_copy", "trigger", "operator", "protect", "replication_ceiling", "restart", "permits"];
+const EXTRA_KEYS: [&str; 8] = [
+    "post_copy",
+    "bursty",
+    "trigger",
+    "operator",
+    "protect",
+    "replication_ceiling",
+    "restart",
+    "permits",
+];
 
 impl From<Scenario> for Spec {
     fn from(scenario: Scenario) -> Self {
@@ -82,6 +94,7 @@ impl Spec {
         Ok(Self {
             scenario,
             post_copy: extra.post_copy,
+            bursty: extra.bursty,
             permits: extra.permits,
             triggers: extra.trigger,
             operator: extra.operator,
@@ -101,6 +114,10 @@ impl Spec {
                 Some(_) => continue,
             };
             return Err(("post_copy", format!("post_copy names \"{name}\", but {why}")));
+        }
+        let is_known = |name: &String| self.scenario.vms.iter().any(|vm| vm.name == *name);
+        if let Some(name) = self.bursty.iter().find(|name| !is_known(name)) {
+            return Err(("bursty", format!("bursty names \"{name}\", but there is no such VM")));
         }
         for (index, one) in self.protect.iter().enumerate() {
             let is_repeated = self.protect[..index].iter().any(|other| other.vm == one.vm);

@@ -10,6 +10,7 @@ mod destination_dies;
 mod disk_full;
 mod ended;
 mod foresight;
+mod gaps;
 mod groups;
 mod holder_killed_and_restarted;
 mod hostile_input;

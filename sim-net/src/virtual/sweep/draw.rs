@@ -15,7 +15,7 @@ use super::{
     operator::draw_operator,
     post_copy::draw_post_copy,
     protection::draw_protection,
-    rare::draw_rare,
+    rare::{draw_rare, met},
     restart::draw_restarts,
 };
 use crate::{
@@ -59,7 +59,15 @@ pub fn draw_spec(seed: u64) -> Spec {
     draw_operator(seed, &mut spec);
     draw_protection(seed, &mut spec);
     draw_restarts(seed, &mut spec);
+    draw_bursts(seed, &mut spec);
     spec
+}
+
+/// In one scenario of eight, about half of the VMs leave gaps.
+fn draw_bursts(seed: u64, spec: &mut Spec) {
+    let Some(mut random) = met(seed, "sweep bursts", 125) else { return };
+    let bursty = spec.scenario.vms.iter().filter(|_| random.permille(500));
+    spec.bursty = bursty.map(|vm| vm.name.clone()).collect();
 }
 
 /// A scenario with ten hosts and forty VMs, to measure how fast worlds are run.

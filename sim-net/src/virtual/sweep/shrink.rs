@@ -24,6 +24,7 @@ pub fn shrink_spec(spec: &Spec, runs: usize) -> Spec {
         thin(&mut best, name, &mut left, |one| &mut one.scenario.faults);
         thin(&mut best, name, &mut left, |one| &mut one.triggers);
         thin(&mut best, name, &mut left, |one| &mut one.post_copy);
+        thin(&mut best, name, &mut left, |one| &mut one.bursty);
         thin(&mut best, name, &mut left, |one| &mut one.protect);
         thin(&mut best, name, &mut left, |one| &mut one.restart);
         thin(&mut best, name, &mut left, |one| &mut one.scenario.vms);

@@ -95,6 +95,7 @@ impl World {
             receivers,
             ways,
             holders: links.iter().map(|_| Holders::default()).collect(),
+            bursty: Default::default(),
             copies: BTreeMap::new(),
             links,
             network: Network::new(
@@ -144,7 +145,8 @@ impl World {
             hosts,
         };
         for vm in &scenario.vms {
-            world.place_vm(vm.clone(), spec.post_copy.contains(&vm.name));
+            let id = world.place_vm(vm.clone(), spec.post_copy.contains(&vm.name));
+            world.bursty.extend(spec.bursty.contains(&vm.name).then_some(id));
         }
         spec.protect.iter().for_each(|one| world.protect(one));
         spec.restart.iter().for_each(|one| world.allow_restart(one));

@@ -107,6 +107,8 @@ pub struct World {
     pub(crate) holders: Vec<Holders>,
     /// Hosts that have anything of a VM, with or without power.
     pub(super) copies: BTreeMap<VmId, BTreeSet<usize>>,
+    /// The VMs whose migrations leave [gaps](super::bursts).
+    pub(crate) bursty: BTreeSet<VmId>,
     /// Hosts that issue each link's tokens.
     pub(crate) receivers: Vec<Vec<usize>>,
     /// Since when each link's receivers have been connected for long enough.

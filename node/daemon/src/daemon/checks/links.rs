@@ -127,32 +127,62 @@ impl Links {
     }
 
     fn measure_for_rounds(&mut self, node: &Node, client: &Arc<Client>) {
-        if node.rounds(clock::now()).is_empty() {
-            return;
-        }
         let (me, now) = (node.directory().name(node.id()), Instant::now());
+        let has_rounds = !node.rounds(clock::now()).is_empty();
         for link in node.links_view(clock::now()) {
-            let own = link.senders.iter().find(|(host, ..)| *host == me);
+            if !link.is_guess {
+                let configured = node.directory().link(link.id).and_then(|it| it.initial);
+                self.need.note_estimate(now, link.id, link.capacity, configured);
+            }
+            let own = link.senders.iter().find(|(host, ..)| *host == me).filter(|_| has_rounds);
             let is_limited = match own.map(|(.., held_back)| held_back) {
                 Some(HeldBack::Link) => true,
                 Some(HeldBack::Tokens) => node.ceiling_of(link.id) != Some(link.capacity),
                 _ => false,
             };
-            if !is_limited || !self.need.note_held_back(now, link.id, link.is_guess) {
+            if !is_limited {
                 continue;
             }
-            self.need.note_measurement(now, link.id);
-            if has_lower_ceiling(&client.config(), &link) {
+            // One host probes for all.
+            let waiting = link.senders.iter().filter(|(.., by)| *by == HeldBack::Tokens);
+            let is_first = waiting.map(|(host, ..)| host).min().is_some_and(|host| *host == me);
+            let probe = if self.need.note_held_back(now, link.id, link.is_guess) {
+                self.need.note_measurement(now, link.id);
+                None
+            } else if is_first && self.need.takes_probe(now, link.id) {
+                Some(link.capacity)
+            } else {
                 continue;
+            };
+            if !has_lower_ceiling(&client.config(), &link) {
+                self.measure_in_background(node, client, link.name, probe);
             }
-            let request = MeasureLink { link: link.name, to: Vec::new() };
-            let (measurement, client) = (self.prepare(node, &request), Arc::clone(client));
-            tokio::spawn(async move {
-                if let Err(why) = async { measurement?.run(&client, pending()).await }.await {
-                    debug!(link = request.link, %why, "cannot measure a link for replication");
-                }
-            });
         }
+    }
+
+    /// With `only_above`, it first probes whether the link carries clearly more than that.
+    fn measure_in_background(
+        &self,
+        node: &Node,
+        client: &Arc<Client>,
+        link: String,
+        only_above: Option<BytesPerSec>,
+    ) {
+        let request = MeasureLink { link, to: Vec::new() };
+        let (prepared, client) = (self.prepare(node, &request), Arc::clone(client));
+        let measure = async move {
+            let prepared = prepared?;
+            let Prepared { measurer, route, .. } = &prepared;
+            match only_above {
+                Some(rate) if !measurer.carries_more(&client, route, rate).await? => Ok(()),
+                _ => prepared.run(&client, pending()).await.map(drop),
+            }
+        };
+        tokio::spawn(async move {
+            if let Err::<_, RequestError>(why) = measure.await {
+                debug!(link = request.link, %why, "cannot measure a link for replication");
+            }
+        });
     }
 
     fn prepare(&self, node: &Node, request: &MeasureLink) -> Result<Prepared, RequestError> {

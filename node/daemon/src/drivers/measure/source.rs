@@ -38,6 +38,12 @@ const HEADROOM: u64 = 3;
 const SHORTEST_PHASE: Duration = Duration::from_secs(2);
 const LONGEST_PHASE: Duration = Duration::from_secs(8);
 const PHASE_ROUND_TRIPS: u32 = 20;
+/// A probe has shorter phases, and sends at most this multiple of the rate that it tests, in thousandths.
+const PROBE_SHORTEST_PHASE: Duration = Duration::from_millis(500);
+const PROBE_PHASE_ROUND_TRIPS: u32 = 10;
+const PROBE_PERMILLE: u64 = 1500;
+/// The multiple that must arrive of it.
+const PROBE_PASSES_PERMILLE: u64 = 1150;
 /// A result from this part of the ceiling on, in thousandths, counts as the ceiling: a carrier stays a little below
 /// its share.
 const AT_CEILING_PERMILLE: u64 = 950;
@@ -59,6 +65,8 @@ struct Run<'a> {
     config: &'a Config,
     route: &'a Route,
     id: String,
+    /// The fixed share, if it is only a probe.
+    probe: Option<BytesPerSec>,
 }
 
 /// With [`LONGEST`], less than a client waits.
@@ -72,13 +80,35 @@ impl Measurer {
         route: &Route,
         cancelled: impl Future<Output = ()>,
     ) -> Result<Measurement, RequestError> {
+        self.run(client, route, None, cancelled).await
+    }
+
+    /// Whether a link carries clearly more than `rate`, beside its rounds. This loads it less than a measurement.
+    pub(crate) async fn carries_more(
+        &self,
+        client: &Client,
+        route: &Route,
+        rate: BytesPerSec,
+    ) -> Result<bool, RequestError> {
+        let share = Some(rate.permille(PROBE_PERMILLE));
+        let arrived = self.run(client, route, share, std::future::pending()).await?;
+        Ok(arrived.bytes_per_sec >= rate.permille(PROBE_PASSES_PERMILLE).0)
+    }
+
+    async fn run(
+        &self,
+        client: &Client,
+        route: &Route,
+        probe: Option<BytesPerSec>,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<Measurement, RequestError> {
         let config = client.config();
         // The daemon also measures by itself, which no operator can foresee.
         let _turn =
             timeout(TURN_WITHIN, self.sending.lock()).await.map_err(|_| busy(&config.name))?;
         self.refuse_during_evacuation().await?;
         let id = format!("{SHARE}-{:016x}", getrandom::u64().map_err(RequestError::failed)?);
-        let run = Run { measurer: self, client, config: &config, route, id };
+        let run = Run { measurer: self, client, config: &config, route, id, probe };
         let result = tokio::select! {
             result = timeout(LONGEST, run.measure()) => result.unwrap_or_else(|_| Err(interrupted())),
             () = cancelled => Err(interrupted()),
@@ -161,6 +191,14 @@ impl Run<'_> {
 
     /// The rate at which data arrives once TCP has had the time to find it.
     async fn count(&self, round_trip: Duration) -> Result<BytesPerSec, RequestError> {
+        if self.probe.is_some() {
+            let phase = round_trip * PROBE_PHASE_ROUND_TRIPS;
+            let phase = phase.clamp(PROBE_SHORTEST_PHASE, LONGEST_PHASE);
+            return Ok(rate_between(
+                self.count_after(phase).await?,
+                self.count_after(phase).await?,
+            ));
+        }
         let phase = (round_trip * PHASE_ROUND_TRIPS).clamp(SHORTEST_PHASE, LONGEST_PHASE);
         let first = self.count_after(phase).await?;
         let (last, replicated) = tokio::try_join!(self.count_after(phase), self.replicated(phase))?;
@@ -209,7 +247,7 @@ impl Run<'_> {
     }
 
     async fn grant(&self, share: BytesPerSec, round_trip: Duration) -> Result<(), RequestError> {
-        let share = share.limited_by(self.route.ceiling);
+        let share = self.probe.unwrap_or(share).limited_by(self.route.ceiling);
         let granted = async {
             let carrier = self.measurer.carrier.client()?;
             let valid_until_ns = now_ns() + nanoseconds(LEASE);
