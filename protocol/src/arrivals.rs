@@ -100,6 +100,8 @@ pub struct Arrival {
     downtime_ms: Option<u64>,
     /// Whether the hypervisor has nothing of it, although its source has given it away.
     pub(crate) lost: bool,
+    /// Since when the hypervisor has shown no guest, although the source has committed.
+    absent_since: Option<Instant>,
     told_waiting: bool,
     superseded: bool,
     /// Whether its source has nothing more to send of a guest that runs here already.

@@ -68,6 +68,7 @@ impl Arrival {
             committed_at: None,
             downtime_ms: None,
             lost: false,
+            absent_since: None,
             told_waiting: false,
             superseded: false,
             source_has_ended: false,
@@ -396,6 +397,11 @@ impl Arrival {
         let id = self.id;
         self.seen = copy != Copy::Absent;
         self.guest_is_gone = self.has_no_guest(copy);
+        let is_absent = self.committed && self.guest_is_gone;
+        self.absent_since = is_absent.then(|| self.absent_since.unwrap_or(now));
+        // A hypervisor that has hung may first deliver answers from before the migration began.
+        let may_be_outdated = self.phase == Phase::Expected
+            && self.absent_since.is_some_and(|since| now.since(since) < ASK_EVERY / 2);
         if self.phase == Phase::Preparing
             && let Some(reason) = self.doubt.take()
         {
@@ -479,6 +485,7 @@ impl Arrival {
                 if phase != Phase::Settled
                     && self.committed
                     && self.has_no_guest(copy)
+                    && !may_be_outdated
                     && !self.lost =>
             {
                 self.lost = true;

@@ -164,13 +164,16 @@ impl Bandwidth<'_, &mut State> {
                 needed: self.needed(&order),
                 under_way,
             };
-            let Some(capacity) = self.state.capacities.get_mut(&link) else { continue };
             let arrived = BytesPerSec(arrived);
+            let is_between_bursts = self.state.gaps.is_between_bursts(now, link, &senders, arrived);
+            let Some(capacity) = self.state.capacities.get_mut(&link) else { continue };
             if !complete {
                 // A host that used the link is unreachable, perhaps because the link is cut. The other reports are then
                 // incomplete and do not show the link's capacity.
                 capacity.start_round(now, round_trip);
-            } else if capacity.learn(now, round_trip, arrived, &senders, &outlook) {
+            } else if !is_between_bursts
+                && capacity.learn(now, round_trip, arrived, &senders, &outlook)
+            {
                 fx.urgent();
                 if capacity.is_news() {
                     let name =

@@ -23,12 +23,18 @@ use alloc::vec::Vec;
 use core::{ops::Deref, time::Duration};
 
 use self::{
-    allocations::ReceivedAllocation, assignments::Turns, cut_off::CutOffSenders, gaps::Gaps,
-    replication::Demands, samples::Samples, sender::Assignment,
+    allocations::ReceivedAllocation,
+    assignments::Turns,
+    cut_off::CutOffSenders,
+    gaps::{Gaps, Reported},
+    replication::Demands,
+    samples::Samples,
+    sender::Assignment,
 };
 use crate::{
     capacity::Capacity,
     cluster::Cluster,
+    departures::RAMP_ROUND_TRIPS,
     effects::{Effects, Event},
     host::Host,
     ids::{LinkId, NodeId, SiteId},
@@ -165,11 +171,13 @@ impl Bandwidth<'_, &mut State> {
                 fx.reschedule_if(capacity.adopt(gossip));
             }
         }
-        for report in heartbeat.links.iter().filter(|it| self.state.issuers.contains_key(&it.link))
-        {
-            let usable = self.state.capacities.get(&report.link).map(Capacity::usable);
-            let reported = (report, &heartbeat.queue.head[..]);
-            self.state.gaps.note(now, from, reported, usable.unwrap_or_default());
+        for report in &heartbeat.links {
+            if self.state.issuers.contains_key(&report.link) {
+                let round_trips = self.local.config.tuning().of(RAMP_ROUND_TRIPS);
+                let slow_start = self.round_trip(now, report.link) * round_trips;
+                let (heads, usable) = (&heartbeat.queue.head[..], self.usable(report.link));
+                self.state.gaps.note(now, from, &Reported { report, heads, usable, slow_start });
+            }
         }
         let me = (self.local.me, self.local.incarnation);
         for accepted in heartbeat.accepted.iter().filter(|one| one.issuer == self.local.me) {

@@ -41,8 +41,9 @@ make_boot() { # DIRECTORY
     done
     cp "$work"/boot/vmlinuz-* "$1/vmlinuz"
     cp "$work/usr/bin/busybox" "$work/initrd/bin"
-    module=$(find "$work" -name virtio_blk.ko.xz)
-    xz -dc "$module" >"$work/initrd/virtio_blk.ko"
+    cp "$work/usr/bin/busybox" "$1"
+    for module in virtio_blk virtio_balloon; do xz -dc "$(find "$work" -name $module.ko.xz)" >"$1/$module.ko"; done
+    cp "$1/virtio_blk.ko" "$work/initrd"
     install /dev/stdin "$work/initrd/init" <<'INIT'
 #!/bin/busybox sh
 busybox mount -t devtmpfs none /dev

@@ -36,6 +36,19 @@ fn what_a_former_life_resumed_stood_still_for_nobody_knows_how_long() {
 }
 
 #[test]
+fn a_committed_copy_that_was_never_seen_is_lost_only_if_it_stays_absent() {
+    for (later, is_lost) in [(Copy::Paused, false), (Copy::Absent, true)] {
+        let mut arrival = restored(RunState::Running);
+        arrival.source_gone(at(5), None, &mut Effects::default());
+        sees(&mut arrival, 10, Copy::Absent);
+        sees(&mut arrival, 11, Copy::Absent);
+        assert!(!arrival.lost);
+        sees(&mut arrival, 710, later);
+        assert_eq!(arrival.lost, is_lost);
+    }
+}
+
+#[test]
 fn a_restarted_destination_goes_by_what_its_source_measured() {
     for (measured, expect) in [(Some(7000), Some(7095)), (None, None)] {
         let mut arrival = restored(RunState::Running);

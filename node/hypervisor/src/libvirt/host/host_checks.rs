@@ -18,7 +18,7 @@ use crate::{
             xml::{self, Query},
         },
         disks::overlay,
-        host::{Host, programs},
+        host::{Host, free_pages, programs},
         needs::pools::Pool,
     },
     preflight::Finding,
@@ -69,6 +69,7 @@ pub(crate) fn run(host: &Host, connection: &Connect) -> Result<Vec<Finding>, Fai
         findings.extend(pool_findings(host, directory, changes_owners));
     }
     findings.extend(security_driver(connection)?);
+    findings.extend(free_pages::check(connection)?);
     Ok(findings)
 }
 

@@ -6,6 +6,7 @@ pub(super) mod describe;
 pub(super) mod emulators;
 mod failed_boots;
 pub(super) mod firmware;
+mod free_pages;
 pub(super) mod guests;
 pub(super) mod homes;
 pub(super) mod host_checks;
