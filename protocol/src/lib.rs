@@ -73,6 +73,7 @@ pub mod selection;
 #[doc(hidden)]
 pub mod shell;
 pub mod sorted;
+pub mod switch_off;
 mod texts;
 pub mod time;
 pub mod tokens;

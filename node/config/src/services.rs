@@ -7,7 +7,7 @@ use std::{fmt, path::PathBuf};
 use ipnet::IpNet;
 use lifeboat_protocol::restart::Consent;
 
-use super::check::entries::{required, scalar, texts};
+use super::check::entries::{flag, required, scalar, texts};
 use super::check::values::{parse_path, parse_site};
 use super::document::{Entry, Problems, Section, Value};
 use super::{Config, ConfigError, NodeConfig};
@@ -22,6 +22,8 @@ pub(super) const EXAMPLE: &str = r#"# Read this host's UPS from Network UPS Tool
 # evacuate_to = ["b"]
 # On battery, restart VMs at the other site if they cannot migrate live in time. Default: never.
 # restart = "if-late"
+# On battery, switch this host off once its VMs have left. Never on a host that runs storage, a router or upsd.
+# switch_off = true
 
 # Run a program when an evacuation starts or ends, and when a VM arrives or fails. It gets JSON on stdin.
 # [hook]
@@ -51,6 +53,8 @@ pub struct ServiceSettings {
     /// On battery, for the VMs without a choice of their own.
     pub restart: Consent,
     pub shutdown_wait: Option<Duration>,
+    /// Whether this host switches itself off on battery, once it is empty. It is never a shared setting.
+    pub switch_off: bool,
     /// Only together with `ups`.
     pub rule: Option<PowerRule>,
     pub hook: Option<Hook>,
@@ -185,16 +189,18 @@ fn check_power(
     let line = section.line;
     let [ups, after, from, to] =
         ["ups", "evacuate_after", "evacuate_from", "evacuate_to"].map(|key| section.take(key));
-    let [needed, restart, wait] =
-        ["min_supplies", "restart", "shutdown_wait"].map(|key| section.take(key));
+    let [needed, restart, wait, switch_off] =
+        ["min_supplies", "restart", "shutdown_wait", "switch_off"].map(|key| section.take(key));
     section.finish(problems);
     let has_rule = after.is_some() || from.is_some() || to.is_some();
-    if ups.is_none() && (has_rule || needed.is_some() || restart.is_some()) {
+    let switch_off = flag(switch_off, problems);
+    if ups.is_none() && (has_rule || switch_off || needed.is_some() || restart.is_some()) {
         problems.at(line, "[power] has no ups; it is required");
     }
     let consent = |text: &str| text.parse().map_err(str::to_owned);
     let settings = ServiceSettings {
         ups: check_supplies(ups, needed, problems),
+        switch_off,
         restart: restart.and_then(|entry| scalar(&entry, problems, &consent)).unwrap_or_default(),
         shutdown_wait: wait.and_then(|entry| scalar(&entry, problems, &parse_time)),
         ..ServiceSettings::default()
@@ -411,6 +417,8 @@ mod tests {
             (rule("evacuate_to = 'z'\nevacuate_after = '2m'"), 4, "there are a, b"),
             (rule("evacuate_to = 'b'\nevacuate_after = '0s'"), 5, "from 1s to 24h"),
             (rule("min_supplies = 2"), 4, "from 1 to 1"),
+            (rule("switch_off = 'yes'"), 4, "true or false"),
+            ("[power]\nswitch_off = true".into(), 2, "has no ups"),
             (rule("restart = 'yes'"), 4, "never, if-late or always"),
             (rule("evacuate_afte = '2m'"), 4, "did you mean \"evacuate_after\""),
             ("[power]\nevacuate_to = 'b'\nevacuate_after = '2m'".into(), 2, "has no ups"),

@@ -20,6 +20,7 @@ mod restart;
 mod savings;
 mod steering;
 mod step;
+mod switch_off;
 mod wiring;
 
 use alloc::{

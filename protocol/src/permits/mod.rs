@@ -215,6 +215,16 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.outbox.is_durable(self.state.written)
     }
 
+    /// Whether no handover, poll or takeover is open here, and the last one is journalled.
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_open = |(vm, stored): (VmId, &ledger::Stored)| {
+            stored.rules.part() != rules::Part::None
+                || stored.rules.poll().is_some()
+                || self.is_taking_over(vm)
+        };
+        self.is_durable() && !self.state.ledger.iter().any(is_open)
+    }
+
     /// Whether all that is known has been reviewed and journalled.
     fn is_settled(&self) -> bool {
         self.is_ready() && self.is_durable() && self.state.reviewed_at.is_some()

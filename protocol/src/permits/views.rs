@@ -20,7 +20,7 @@ impl State {
 }
 
 impl<S: Deref<Target = State>> Permits<'_, S> {
-    pub(super) fn name(&self, vm: VmId) -> String {
+    pub(crate) fn name(&self, vm: VmId) -> String {
         let (record, notes) = (self.record(vm), self.notes(vm));
         let newest = record.newest().filter_map(|(it, _)| notes.0.get(&it.host));
         let named = newest.chain(notes.0.values()).find(|note| !note.name.is_empty());

@@ -8,6 +8,7 @@ use_systemd() {
 case $1 in
 is-system-running) if [ -e /run/stopping ]; then echo stopping; else echo running; fi ;;
 list-jobs) [ ! -e /run/stopping ] || echo "1 $(cat /run/stopping).target start waiting" ;;
+poweroff) if [ -e /run/refuses-poweroff ]; then echo "Access denied" >&2; exit 1; else : >/run/poweroff; fi ;;
 esac
 SCRIPT
 }

@@ -84,6 +84,9 @@ impl FromStr for Setting {
             ([section, key], Some(keys)) if keys.split(' ').any(|it| it == *key) => {
                 (owned(&[section]), owned(&[key]))
             }
+            (["power", "switch_off"], _) => {
+                return refused("only a host's own file can allow it to switch off");
+            }
             (_, Some(keys)) => {
                 return refused(&format!(
                     "the shared keys of {} are {}",

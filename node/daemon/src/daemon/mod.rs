@@ -258,6 +258,9 @@ impl Daemon {
             self.calls.announce();
         }
         self.node.set_power(power);
+        if self.host_shutdown.is_none() {
+            self.services.review_switch_off(clock::now(), &self.node);
+        }
     }
 
     fn membership_news(&mut self, news: News) {

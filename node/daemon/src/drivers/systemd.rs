@@ -1,4 +1,4 @@
-//! Asks systemd whether it is shutting the host down.
+//! Asks systemd whether it is shutting the host down, or to do so.
 
 use std::time::Duration;
 
@@ -27,4 +27,20 @@ pub(crate) async fn stops_this_host() -> bool {
 pub(crate) async fn reboots() -> bool {
     let jobs = systemctl(&["list-jobs", "--no-legend", "--full"]).await.unwrap_or_default();
     jobs.split_whitespace().any(|word| REBOOT_TARGETS.contains(&word))
+}
+
+/// Begins an orderly power-off. The error is for people.
+pub(crate) async fn power_off() -> Result<(), String> {
+    if std::env::var_os("NOTIFY_SOCKET").is_none() {
+        return Err("systemd does not run its daemon".into());
+    }
+    let mut command = Command::new("systemctl");
+    let output =
+        command.args(["poweroff", "--no-ask-password"]).env_remove("NOTIFY_SOCKET").output();
+    match timeout(ANSWERS_WITHIN * 5, output).await {
+        Ok(Ok(output)) if output.status.success() => Ok(()),
+        Ok(Ok(output)) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
+        Ok(Err(error)) => Err(format!("systemctl does not start: {error}")),
+        Err(_) => Err("systemd does not answer".into()),
+    }
 }

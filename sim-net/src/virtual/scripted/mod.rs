@@ -45,6 +45,7 @@ mod savings;
 mod shown;
 mod silent_destination;
 mod stale_definition;
+mod switch_off;
 mod switchover_cut;
 mod two_initiators;
 mod undisturbed;

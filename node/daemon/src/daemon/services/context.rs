@@ -38,6 +38,7 @@ pub(super) enum Topic {
     GuardCrash,
     Rebuild,
     Contradiction,
+    SwitchOff,
 }
 
 pub(super) struct Context {

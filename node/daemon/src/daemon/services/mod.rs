@@ -47,6 +47,7 @@ pub(super) struct Services {
     reloads: watch::Sender<Arc<Config>>,
     notices: mpsc::UnboundedReceiver<Notice>,
     power: Power,
+    switch: power::switch_off::Switch,
 }
 
 impl Services {
@@ -72,7 +73,7 @@ impl Services {
         tasks.spawn("metrics", monitoring::serve(Arc::clone(&context)));
         tasks.spawn("readiness", monitoring::readiness::run(Arc::clone(&context)));
         tasks.spawn("crash reports", crashes::run(Arc::clone(&context)));
-        Ok(Self { context, reloads, notices, power: Power::default() })
+        Ok(Self { context, reloads, notices, power: Power::default(), switch: Default::default() })
     }
 
     /// Applies a reloaded configuration. A service whose settings are the same is not disturbed.
@@ -115,6 +116,11 @@ impl Services {
             .map(milliseconds)
             .map(|now| before.battery_ms.filter(|it| it.abs_diff(now) <= now / 10).unwrap_or(now));
         power
+    }
+
+    /// Switches this host off if its file allows that, and the time has come.
+    pub(super) fn review_switch_off(&mut self, now: Instant, node: &lifeboat_protocol::Node) {
+        self.switch.review(&self.context, now, node);
     }
 
     /// Whether `upsmon` would shut this host down now.

@@ -145,6 +145,11 @@ impl Ups {
         self.last.filter(|(_, reading)| reading.on_battery).map(|_| now.since(self.since))
     }
 
+    /// The same, but only if the last poll has succeeded.
+    pub(crate) fn confirmed_outage(&self, now: Instant) -> Option<Duration> {
+        self.on_battery_for(now).filter(|_| self.failures == 0)
+    }
+
     /// Whether `upsmon` no longer counts on it.
     pub(crate) fn is_critical(&self, now: Instant) -> bool {
         self.last.is_some_and(|(at, it)| {

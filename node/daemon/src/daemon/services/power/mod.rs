@@ -1,6 +1,7 @@
 //! Polls the UPS, reports its state, and applies the evacuation rule.
 
 pub(super) mod rule;
+pub(super) mod switch_off;
 
 use std::{sync::Arc, time::Duration};
 
