@@ -17,8 +17,9 @@ const NAMED_VMS: usize = 3;
 /// One warning for all running VMs that would gain.
 pub(super) fn check(connection: &Connect) -> Result<Option<Finding>, Failure> {
     let running = connection.list_all_domains(sys::VIR_CONNECT_LIST_DOMAINS_ACTIVE)?;
-    // A VM may have stopped meanwhile.
-    let definitions = running.iter().filter_map(|domain| domain.xml_desc(0).ok());
+    // The definition for the next start shows an edit at once. A VM may have gone meanwhile.
+    let definitions =
+        running.iter().filter_map(|it| it.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE).ok());
     Ok(advice(definitions.filter_map(|it| name_if_it_would_gain(&it)).collect()))
 }
 

@@ -28,8 +28,9 @@ const ROUND: [u8; 4] = [1, 1, 1, 8];
 /// Time between two rounds. Of memory that guests share with other processes a look may make pages resident
 /// that nobody has touched, 2 MiB in each GiB.
 const EVERY: Duration = Duration::from_secs(3600);
-/// The time until the second round. The first one often measures a boot.
-const SETTLED_AFTER: Duration = Duration::from_secs(180);
+/// The pauses after the first rounds. Those often measure a boot, which would make a plan twenty times too long.
+const FIRST_PAUSES: [Duration; 3] =
+    [Duration::from_secs(15), Duration::from_secs(60), Duration::from_secs(180)];
 /// When a look that found nothing is repeated: a hypervisor may be slow, or too old for it.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 /// How long it takes beyond a look until the result can be had.
@@ -68,7 +69,7 @@ impl Known {
         let (place, seconds) = (self.looks % ROUND.len(), self.seconds());
         self.looks += 1;
         let is_round_over = self.looks.is_multiple_of(ROUND.len());
-        let pause = if self.looks == ROUND.len() { SETTLED_AFTER } else { EVERY };
+        let pause = *FIRST_PAUSES.get((self.looks - 1) / ROUND.len()).unwrap_or(&EVERY);
         self.due_at = Instant::now() + if is_round_over { pause } else { Duration::ZERO };
         let Some(before) = &mut self.rewrites else {
             self.rewrites = Some(Rewrites { bytes_per_sec: found, set: None });
@@ -176,6 +177,16 @@ mod tests {
         assert_eq!(found(&[100, 100, 100, 20]), Rewrites { bytes_per_sec: 100, set: Some(160) });
         assert_eq!(found(&[100, 100, 100, 90]).set, None);
         assert_eq!(found(&[0, 0, 0, 0]).set, None);
+    }
+
+    #[test]
+    fn a_measurement_of_a_boot_is_soon_replaced() {
+        let mut known = Known { rewrites: None, looks: 0, due_at: Instant::now() };
+        let pauses_s = [(); 4].map(|()| {
+            ROUND.iter().for_each(|_| known.add(1));
+            (known.due_at - Instant::now()).as_secs_f64().round()
+        });
+        assert_eq!(pauses_s, [15.0, 60.0, 180.0, 3600.0]);
     }
 
     #[test]
