@@ -15,6 +15,8 @@ pub struct Outage {
     /// By name, for the reachable hosts that have a UPS.
     pub power: BTreeMap<String, PowerInfo>,
     pub stranded_vms: Vec<Stranded>,
+    /// The hosts that have announced an orderly power-off, and have not returned.
+    pub powered_off: Vec<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -67,6 +67,10 @@ fn render(status: &Status, peers: &PeerData, standby: &Standby, all: bool) -> St
     let _ = write!(out, "HOSTS, seen from {} (site {})\n{}\n", status.node, status.site, {
         hosts(&status.hosts, peers)
     });
+    if !peers.outage.powered_off.is_empty() {
+        let hosts = peers.outage.powered_off.join(", ");
+        let _ = writeln!(out, "Powered off in order, and to be switched on again: {hosts}");
+    }
     if !status.links.is_empty() {
         let _ = write!(out, "\nLINKS\n{}\n", links(&status.links));
     }

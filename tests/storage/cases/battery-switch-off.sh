@@ -32,10 +32,16 @@ shut_down a2 poweroff
 eventually has_event a1 'a1 stays on, because the VM pinned is still there'
 expect_nothing find "$(host_path a1 /run)" -maxdepth 1 -name poweroff
 expect_state b1 db running
-says b1 status '.stranded_vms | map(.name) | index("db") == null'
+says b1 status '.stranded_vms == [] and .powered_off == ["a2"]'
+expect_output 'to be switched on again: a2' lifeboat_at b1 status
 
 echo '== a refusal by systemd is reported'
 touch "$(host_path a1 /run/refuses-poweroff)"
 lifeboat policy pinned --migrate auto
 eventually says a1 status '.daemon_problems | tostring | test("cannot switch off: Access denied")'
 expect_state b1 pinned running
+
+echo '== it rejoins after its boot'
+ups OL
+boot_host a2
+eventually says b1 status '.powered_off == [] and all(.hosts[]; .state == "alive")'

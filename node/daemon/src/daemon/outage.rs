@@ -25,6 +25,9 @@ pub(super) fn describe(node: &Node) -> Outage {
             (power.on_battery, power.is_unavailable, power.battery_ms);
         Some((host.name, PowerInfo { on_battery, ups_unavailable, battery_ms }))
     });
+    let shutdowns = node.shutdowns();
+    let is_off = |host: &&NodeView| shutdowns.get(&host.id).is_some_and(|it| !it.is_reboot);
+    let powered_off = lost.iter().filter(is_off).map(|host| host.name.clone()).collect();
     // The VMs of a daemon that has stopped in good order run on.
     lost.retain(|host| {
         host.liveness == Liveness::Dead
@@ -33,6 +36,7 @@ pub(super) fn describe(node: &Node) -> Outage {
     });
     Outage {
         power: power.collect(),
+        powered_off,
         stranded_vms: if lost.is_empty() { Vec::new() } else { stranded(node, &lost) },
     }
 }
