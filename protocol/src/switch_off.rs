@@ -7,7 +7,7 @@
 use alloc::string::String;
 use core::{fmt, time::Duration};
 
-use crate::{Node, time::Instant};
+use crate::time::Instant;
 
 /// Nothing may have stood in the way for so long. The others then know that the host is empty, and it has heard of a
 /// cancellation.
@@ -87,17 +87,12 @@ pub struct SwitchOff {
 }
 
 impl SwitchOff {
-    /// Call it about once a second. `outage` is `None` on mains, and if the UPS cannot be read.
+    /// Call it about once a second, with the result of [`Node::check_switch_off`](crate::Node::check_switch_off).
     ///
     /// # Errors
     /// Why the host stays on. An obstacle that has only just appeared is given as [`Obstacle::Settling`].
-    pub fn review(
-        &mut self,
-        now: Instant,
-        node: &Node,
-        outage: Option<Outage>,
-    ) -> Result<(), Obstacle> {
-        let found = node.check_switch_off(now, outage).err();
+    pub fn review(&mut self, now: Instant, checked: Result<(), Obstacle>) -> Result<(), Obstacle> {
+        let found = checked.err();
         let since = self.last.take().filter(|(last, _)| *last == found).map_or(now, |(_, at)| at);
         self.last = Some((found.clone(), since));
         match found {

@@ -10,11 +10,11 @@ use crate::{
 };
 
 impl Node {
-    pub(crate) fn check_switch_off(
-        &self,
-        now: Instant,
-        outage: Option<Outage>,
-    ) -> Result<(), Obstacle> {
+    /// Whether anything keeps this host on at this instant. `outage` is `None` on mains, and if the UPS cannot be read.
+    ///
+    /// # Errors
+    /// The first obstacle.
+    pub fn check_switch_off(&self, now: Instant, outage: Option<Outage>) -> Result<(), Obstacle> {
         let outage = outage.ok_or(Obstacle::NotOnBattery)?;
         let evacuated_for = self.requests.evacuated_for(now).ok_or(Obstacle::NotEvacuated)?;
         if outage.lasted < evacuated_for.min(outage.flicker) {

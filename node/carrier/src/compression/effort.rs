@@ -9,6 +9,8 @@ use std::time::Duration;
 const STEP: Duration = Duration::from_millis(50);
 /// A longer delay is a stall of the whole process, and says nothing more about compression.
 const LONGEST_DELAY: Duration = Duration::from_millis(10);
+/// After a shorter time the next block was ready, so the source is not what keeps the queue short.
+const SHORTEST_WAIT: Duration = Duration::from_micros(50);
 /// The level stays while compression delays the stream for less than a fifth of the time.
 const IDLE_WEIGHT: f64 = 0.25;
 /// Raw blocks beside compression that is this many times as fast as the link would cost many bytes, and gain little time.
@@ -76,9 +78,10 @@ impl Effort {
 
     /// The queue had this length for `time`. `is_delayed` says whether a block waited for compression meanwhile.
     pub(super) fn pass(&mut self, time: Duration, queue: Queue, is_delayed: bool) {
+        let is_hurried = queue.is_fast || time < SHORTEST_WAIT;
         let (time, weight) = match queue.excess() {
             excess if excess > 0.0 => (time, excess),
-            excess if is_delayed || queue.is_fast && self.level(queue) == Level::Raw => {
+            excess if is_delayed || is_hurried && self.level(queue) == Level::Raw => {
                 (time.min(LONGEST_DELAY), excess)
             }
             _ => (time, IDLE_WEIGHT),

@@ -24,7 +24,7 @@ fn decision(world: &mut Cluster, outage: Option<Outage>) -> Result<(), Obstacle>
     let mut switch = SwitchOff::default();
     let review = |_| {
         world.run(Duration::from_secs(1));
-        switch.review(world.local(0), world.node(0), outage)
+        switch.review(world.local(0), world.node(0).check_switch_off(world.local(0), outage))
     };
     Vec::from_iter((0..10).map(review)).remove(9)
 }
@@ -46,7 +46,8 @@ fn a_host_that_switches_off_as_early_as_it_may_loses_nothing() {
             world.run(Duration::from_millis(100));
             for (host, switch) in switches.iter_mut().enumerate() {
                 let is_due = |it: &mut SwitchOff| {
-                    it.review(world.local(host), world.node(host), long_outage()).is_ok()
+                    let now = world.local(host);
+                    it.review(now, world.node(host).check_switch_off(now, long_outage())).is_ok()
                 };
                 if switch.take_if(is_due).is_some() {
                     assert!(world.hosts[host].hypervisor.guests.is_empty());

@@ -41,7 +41,10 @@ impl Switch {
             return;
         };
         let host = &context.host;
-        match self.decision.review(now, node, Some(Outage::new(lasted, flicker))) {
+        match self
+            .decision
+            .review(now, node.check_switch_off(now, Some(Outage::new(lasted, flicker))))
+        {
             Ok(()) if self.ordered_at.is_none_or(|at| now.since(at) >= RETRY_AFTER) => {
                 if self.ordered_at.replace(now).is_none() {
                     let text = format!("{host} is empty, and switches off to save the battery");
