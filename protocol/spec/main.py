@@ -11,6 +11,7 @@ from pathlib import Path
 
 from z3 import Not
 
+import absences
 import arbiter
 import lapses
 import leases
@@ -76,8 +77,8 @@ def check_mutations(rules: list[str]) -> list[str]:
 
 
 def check_failover(_: list[str]) -> list[str]:
-    """The models of leases, the arbiter and lapses hold, with their scenarios and mutations."""
-    models = [leases.MODEL, arbiter.MODEL, lapses.MODEL]
+    """The models of leases, the arbiter, lapses and absences hold, with scenarios and mutations."""
+    models = [leases.MODEL, arbiter.MODEL, lapses.MODEL, absences.MODEL]
     print(f"{len(models)} failover models, {sum(len(it.mutations) for it in models)} mutations")
     return [failure for model in models for failure in model.failures()]
 

@@ -7,6 +7,7 @@ mod packed;
 #[cfg(test)]
 mod tests;
 pub(crate) mod wire_13;
+pub(crate) mod wire_15;
 
 /// Part of [`crate::node`].
 pub(crate) mod node {

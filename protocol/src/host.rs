@@ -4,6 +4,7 @@ use alloc::{string::String, vec::Vec};
 use core::mem;
 
 use crate::{
+    battery::Supply,
     effects::Effects,
     ids::{NodeId, VmId},
     input::HostSample,
@@ -33,12 +34,15 @@ pub(crate) struct Host {
     /// Each VM with one that it boots after.
     needs: Vec<(VmId, VmId)>,
     power: Power,
+    supply: Option<Supply>,
     hypervisor_down: Option<String>,
     journal_failed: Option<String>,
     carrier_failed: Option<String>,
     is_stopping: bool,
     /// Whether the host shuts down, or its daemon stops.
     is_closed: bool,
+    /// Whether another host may still count on this one being off.
+    is_absent: bool,
 }
 
 impl Host {
@@ -52,11 +56,13 @@ impl Host {
             consents: Map::new(),
             needs: Vec::new(),
             power: Power::default(),
+            supply: None,
             hypervisor_down: Some(NOT_ANSWERED_YET.into()),
             journal_failed: None,
             carrier_failed: None,
             is_stopping: false,
             is_closed: false,
+            is_absent: false,
         }
     }
 
@@ -86,6 +92,10 @@ impl Host {
 
     pub(crate) fn power(&self) -> Power {
         self.power
+    }
+
+    pub(crate) fn supply(&self) -> Option<Supply> {
+        self.supply
     }
 
     /// Why the hypervisor does not answer, if so.
@@ -145,6 +155,14 @@ impl Host {
 
     pub(crate) fn set_power(&mut self, power: Power) {
         self.power = power;
+    }
+
+    pub(crate) fn set_supply(&mut self, supply: Option<Supply>) {
+        self.supply = supply;
+    }
+
+    pub(crate) fn set_absent(&mut self, is_absent: bool) {
+        self.is_absent = is_absent;
     }
 
     /// Removes a VM that has left, ahead of the hypervisor's next list.
@@ -218,7 +236,7 @@ impl Host {
             nic_received: self.sample.nic_received,
             nic_speed: self.sample.nic_speed,
             hypervisor_up: self.hypervisor_down.is_none(),
-            takes_arrivals: !covered && !self.is_closed && able,
+            takes_arrivals: !covered && !self.is_closed && !self.is_absent && able,
             hindrance,
         }
     }

@@ -26,6 +26,7 @@ pub mod allocation;
 mod amendment;
 pub mod arrivals;
 mod bandwidth;
+pub mod battery;
 pub mod boot_order;
 pub mod capacity;
 mod cluster;
@@ -113,6 +114,8 @@ pub mod view {
 pub use amendment::Adjustment;
 #[doc(hidden)]
 pub use compat::journal_12;
+#[doc(hidden)]
+pub use compat::wire_15::to_version_15;
 pub use compat::{groups, settled};
 pub use config::Config;
 pub use directory::Directory;

@@ -18,6 +18,7 @@
 //! the mean of their times, and before all others of their class once one of them has begun.
 
 pub(crate) mod groups;
+pub(crate) mod hosts_first;
 pub(crate) mod late;
 
 use alloc::vec::Vec;

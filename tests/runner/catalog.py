@@ -102,7 +102,7 @@ def _lab(project: Project) -> Iterator[Step]:
     yield _step("lab:driver", Kind.TIMED, "tests/lab/driver-test", "build:libvirt-tests", DRIVER_TESTS=driver)
     yield _step("lab:old-libvirt", Kind.TIMED, "tests/lab/old-libvirt", "build:libvirt")
     yield _step("stock:evacuation", Kind.TIMED, "tests/stock/test", "build:libvirt", lock="stock")
-    for name in ["power-cut", "nfs", "failover", "life", "selinux"]:
+    for name in ["power-cut", "nfs", "failover", "life", "switch-off", "selinux"]:
         yield _step(f"stock:{name}", Kind.TIMED, f"tests/stock/test --{name}", "build:libvirt", lock="stock")
 
 

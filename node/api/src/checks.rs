@@ -70,6 +70,9 @@ pub struct CheckedPlan {
     /// How many more VMs `--restart if-late` would get out in time.
     #[serde(default)]
     pub restart_would_save: usize,
+    /// Only if the sources share a battery that is too short.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub switch_off: Option<super::outage::SwitchOffGain>,
     /// By VM id. `lifeboat plan` fills it in if a VM would be left behind.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replica_age_s: BTreeMap<String, u64>,

@@ -17,6 +17,56 @@ pub struct Outage {
     pub stranded_vms: Vec<Stranded>,
     /// The hosts that have announced an orderly power-off, and have not returned.
     pub powered_off: Vec<String>,
+    /// Those of them that were empty, and have switched off to save a battery.
+    pub switched_off: Vec<String>,
+    /// The unreachable hosts that have yet to learn that this one is on again.
+    pub return_awaits: Vec<String>,
+}
+
+/// An evacuation's sources at one time of an outage.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct BatteryPoint {
+    /// Since the evacuation's start.
+    pub at_ms: u64,
+    /// These two are of the battery that ends first.
+    pub runtime_ms: u64,
+    pub load_percent: Option<u16>,
+    pub hosts_on: usize,
+}
+
+/// How many VMs are expected to migrate live before a shared battery ends.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct SwitchOffGain {
+    pub vms: usize,
+    /// If no further host switches off.
+    pub without: usize,
+    /// With the hosts' present settings.
+    pub as_configured: usize,
+    /// If every host may switch off.
+    pub with_all: usize,
+    /// Whether switch-offs of this outage have shown the gain.
+    pub measured: bool,
+}
+
+impl SwitchOffGain {
+    /// What the setting gains, or would gain on further hosts. `None` if it gains nothing.
+    pub fn describe(&self) -> Option<String> {
+        let Self { vms, without, as_configured, with_all, measured } = *self;
+        let basis = if measured { "by the gain so far" } else { "by an estimate" };
+        let now = (as_configured > without).then(|| {
+            format!(
+                "because empty hosts switch off, {as_configured} of {vms} VMs would leave live on battery instead of {without}"
+            )
+        });
+        let more = (with_all > as_configured).then(|| match now {
+            Some(_) => format!("and {with_all} with `switch_off = true` in [power] on every host"),
+            None => format!(
+                "{with_all} of {vms} VMs would leave live on battery instead of {as_configured} with `switch_off = true` in [power] on every host"
+            ),
+        });
+        let parts = Vec::from_iter(now.into_iter().chain(more));
+        (!parts.is_empty()).then(|| format!("{basis}, {}", parts.join(", ")))
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -56,7 +106,12 @@ impl Outage {
         let unreadable = others(|it| it.ups_unavailable).map(|hosts| {
             problem!(UpsUnavailable, "a UPS cannot be read on {hosts}; run `lifeboat status` there")
         });
-        [stranded, on_battery, unreadable].into_iter().flatten().collect()
+        let awaited = self.return_awaits.first().zip(some_of(self.return_awaits.iter()));
+        let awaited = awaited.map(|(first, hosts)| {
+            let me = &status.node;
+            problem!(NotAccepting, "{me} has switched off before, and takes no VM until these hosts know that it is back: {hosts}; restore the link to them, or only if they are powered off, run `lifeboat cancel --declare-dead {first}` on {me}")
+        });
+        [stranded, on_battery, unreadable, awaited].into_iter().flatten().collect()
     }
 }
 

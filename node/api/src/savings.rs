@@ -32,6 +32,9 @@ pub struct FullReport {
     /// The command fills it in.
     #[serde(flatten)]
     pub at_risk: Option<super::at_risk::AtRisk>,
+    /// As far as the answering daemon has seen its sources on battery.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub battery: Vec<super::outage::BatteryPoint>,
     /// Only for a restore that is done.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<super::steering::Restored>,

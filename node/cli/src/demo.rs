@@ -12,11 +12,12 @@ pub(super) async fn run(
     options: DemoOptions,
     web: Option<SocketAddr>,
     battery: Option<Duration>,
-    failover: bool,
+    (failover, switch_off): (bool, bool),
 ) -> Result<(), Failure> {
     let mut demo = Demo::new(options).map_err(|wrong| Failure::Usage(format!("{wrong:#}")))?;
     demo.set_battery(battery);
     demo.set_failover(failover);
+    demo.set_switch_off(switch_off);
     let played = match web {
         None => demo.run().await,
         Some(address) => {

@@ -186,7 +186,9 @@ async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure>
         Command::Demo(options) => {
             let (web, battery) =
                 (matches.and_then(args::web_address), matches.and_then(args::battery));
-            demo::run(options, web, battery, matches.is_some_and(args::shows_failover)).await
+            let shows = |is_chosen: fn(_) -> bool| matches.is_some_and(is_chosen);
+            let shows = (shows(args::shows_failover), shows(args::shows_switch_off));
+            demo::run(options, web, battery, shows).await
         }
         Command::Man { directory } => man::run(&directory),
         Command::Node { json } => processes::node(own, json).await,

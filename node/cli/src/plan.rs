@@ -114,6 +114,9 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
     if checked.restart_would_save > 0 {
         let _ = write!(out, " `--restart if-late` would save {} more.", checked.restart_would_save);
     }
+    if let Some(gain) = checked.switch_off.and_then(|it| it.describe()) {
+        let _ = write!(out, "\nThe battery is too short; {gain}.");
+    }
     out
 }
 

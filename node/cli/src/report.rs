@@ -1,5 +1,6 @@
 //! `lifeboat report`: how an evacuation went so far, measured against physics.
 
+mod battery;
 mod measures;
 pub(super) mod side_effects;
 mod summary;
@@ -119,6 +120,9 @@ fn render(full: &FullReport) -> String {
     out += &service_table(&full.services);
     if !savings.vms.is_empty() {
         let _ = write!(out, "\n\nBYTES SAVED\n{}", table_of_savings(&report.arrived, savings));
+    }
+    if !full.battery.is_empty() {
+        let _ = write!(out, "\n\nBATTERY\n{}", battery::render(&full.battery));
     }
     let stays = has_ended(&report.evacuation) && report.goes_on.is_empty();
     let waiting = Vec::from_iter(report.waiting.iter().filter(|vm| vm.heard || stays).cloned());

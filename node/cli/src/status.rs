@@ -169,7 +169,7 @@ fn all_problems(status: &Status, peers: &PeerData, standby: &Standby) -> Vec<Pro
     for host in status.hosts.iter().filter(|host| host.name != *own) {
         match host.state.as_str() {
             _ if let Some(version) = peers.incompatible_wire_versions.get(&host.name) => {
-                let remedy = match *version < wire::VERSION {
+                let remedy = match *version < wire::NEWEST {
                     true => {
                         "upgrade it to 0.3.0 first, or stop all daemons and upgrade all hosts together"
                     }
@@ -180,10 +180,11 @@ fn all_problems(status: &Status, peers: &PeerData, standby: &Standby) -> Vec<Pro
                     "{} uses wire version {version} and {own} version {}, so they cannot \
                      communicate; {remedy}",
                     host.name,
-                    wire::VERSION
+                    wire::NEWEST
                 ));
             }
             "alive" | "left" => {}
+            _ if peers.outage.switched_off.contains(&host.name) => {}
             "unseen" => problems.push(problem!(
                 HostUnreachable,
                 "{} has not been seen yet; {}",

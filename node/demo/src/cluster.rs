@@ -164,6 +164,15 @@ impl Cluster {
     }
 
     pub(crate) async fn start_with(layout: Layout, ownership: Ownership) -> anyhow::Result<Self> {
+        Self::start_configured(layout, ownership, ("", "")).await
+    }
+
+    /// The hosts of one site get a further section in their files.
+    pub(crate) async fn start_configured(
+        layout: Layout,
+        ownership: Ownership,
+        (site, section): (&str, &str),
+    ) -> anyhow::Result<Self> {
         let mut cluster = Self {
             lifeline: Lifeline::new().context("cannot make a pipe")?,
             program: layout.program.clone(),
@@ -172,6 +181,9 @@ impl Cluster {
             wan: None,
         };
         cluster.prepare(&layout, ownership)?;
+        for host in cluster.hosts.iter().filter(|host| host.site == site) {
+            fs::write(host.config(), fs::read_to_string(host.config())? + section)?;
+        }
         cluster.start_wan().await?;
         let names: Vec<String> = cluster.hosts.iter().map(|host| host.name.clone()).collect();
         for name in &names {
@@ -354,6 +366,12 @@ impl Cluster {
         node.kill()?;
         node.wait()?;
         Ok(())
+    }
+
+    /// Whether a host's daemon has ended by itself.
+    pub(crate) fn has_stopped(&mut self, name: &str) -> bool {
+        let node = self.host_mut(name).ok().and_then(|host| host.node.as_mut());
+        node.is_some_and(|it| matches!(it.try_wait(), Ok(Some(_))))
     }
 
     /// Kills the carrier of a host with SIGKILL.

@@ -19,6 +19,7 @@ mod picture;
 mod place;
 mod screen;
 mod summary;
+mod switch_off;
 mod verdict;
 mod watch;
 
@@ -75,6 +76,7 @@ pub struct Demo {
     place: Place,
     battery: Option<Duration>,
     shows_failover: bool,
+    switches_off: bool,
     viewer: Option<oneshot::Sender<PathBuf>>,
 }
 
@@ -87,7 +89,15 @@ impl Demo {
         options.check()?;
         let outputs = Outputs::open(&options)?;
         let place = Place::make(options.keep.as_deref())?;
-        Ok(Self { options, outputs, place, battery: None, shows_failover: false, viewer: None })
+        Ok(Self {
+            options,
+            outputs,
+            place,
+            battery: None,
+            shows_failover: false,
+            switches_off: false,
+            viewer: None,
+        })
     }
 
     /// With a battery, site a loses power after that time, and no daemon is killed before.
@@ -100,6 +110,12 @@ impl Demo {
     #[doc(hidden)]
     pub fn set_failover(&mut self, shows_failover: bool) {
         self.shows_failover = shows_failover;
+    }
+
+    /// Site a shares a battery that is too short, and its hosts switch off as they become empty.
+    #[doc(hidden)]
+    pub fn set_switch_off(&mut self, switches_off: bool) {
+        self.switches_off = switches_off;
     }
 
     /// Prepares for a dashboard: the evacuation gets a deadline, and the hosts run on after it until a signal.
@@ -117,7 +133,8 @@ impl Demo {
     /// If the machine has too little memory, a process does not come up, it is interrupted, or
     /// nobody reads the output any more ([`NobodyReads`]). All processes are gone by then.
     pub async fn run(self) -> anyhow::Result<bool> {
-        let Self { options, outputs, mut place, battery, shows_failover, viewer } = self;
+        let Self { options, outputs, mut place, battery, shows_failover, switches_off, viewer } =
+            self;
         let guests =
             if shows_failover { guests::small_guests(&options) } else { guests::guests(&options) };
         let mut system = sysinfo::System::new();
@@ -130,6 +147,9 @@ impl Demo {
                 return played.map(|(is_good, cluster, arbiter)| (is_good, cluster, Some(arbiter)));
             }
             let played = match battery {
+                _ if switches_off => {
+                    switch_off::play(&options, battery, &guests, place.path(), viewer).await
+                }
                 Some(time) => battery::play(&options, time, &guests, place.path(), viewer).await,
                 None => play(&options, &guests, outputs, place.path(), viewer).await,
             };

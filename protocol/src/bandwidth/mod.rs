@@ -41,6 +41,7 @@ use crate::{
     input::LinkSample,
     local::Local,
     message::{CapacityGossip, Heartbeat},
+    order::hosts_first::HostsFirst,
     requests::Requests,
     sorted::Map,
     time::Instant,
@@ -72,6 +73,7 @@ pub(crate) struct State {
     cut_off: CutOffSenders,
     demands: Demands,
     gaps: Gaps,
+    hosts_first: HostsFirst,
 }
 
 impl State {
@@ -99,6 +101,7 @@ impl State {
             cut_off: CutOffSenders::new(),
             demands: Demands::default(),
             gaps: Gaps::default(),
+            hosts_first: HostsFirst::default(),
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     ids::{LinkId, NodeId, VmId},
     membership::{Liveness, Peer},
     message::{HeadVm, Stage},
-    order::{Contender, common_order},
+    order::{Contender, common_order, hosts_first::HostsFirst},
     planted::Bug,
     sorted::Map,
     time::{Instant, milliseconds},
@@ -67,6 +67,12 @@ pub(super) fn fill_in_setups(tuning: Tuning, round_trip: Duration, order: &mut [
     }
 }
 
+impl State {
+    pub(crate) fn set_hosts_first(&mut self, first: HostsFirst) {
+        self.hosts_first = first;
+    }
+}
+
 impl<S: Deref<Target = State>> Bandwidth<'_, S> {
     /// All VMs that senders have reported for a link, in order.
     pub(super) fn order(&self, now: Instant, link: LinkId) -> Vec<Contender> {
@@ -102,6 +108,7 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
         let tuning = self.local.config.tuning();
         fill_in_setups(tuning, self.round_trip(now, link), &mut all);
         let mut order = common_order(tuning, capacity, remaining, all, ORDERED);
+        self.state.hosts_first.apply(&mut order);
         taken.share(&mut order);
         order
     }

@@ -28,6 +28,7 @@ use self::{
     versions::Versions,
 };
 use crate::{
+    battery::Supply,
     directory::NodeEntry,
     effects::Effects,
     ids::{NodeId, SiteId},
@@ -65,6 +66,8 @@ pub(crate) struct Cluster {
     versions: Versions,
     /// Idle hosts have no entry.
     activities: Map<NodeId, Activity>,
+    /// By the last status of each other member that reads a UPS.
+    supplies: Map<NodeId, Supply>,
     /// The other ends of this host's migrations, and since when.
     partners: Map<NodeId, Instant>,
     /// The free memory of the hosts in `membership` by site; `None` if a host accepts no VMs.
@@ -88,6 +91,7 @@ impl Cluster {
             agreement: None,
             versions: Versions::default(),
             activities: Map::new(),
+            supplies: Map::new(),
             partners: Map::new(),
             rooms: Map::new(),
             heartbeat_number: 0,
@@ -108,11 +112,15 @@ impl Cluster {
 
     /// See [`crate::Node::wire_version`].
     pub(crate) fn wire_version(&self, node: NodeId) -> Option<u8> {
-        if node == self.local.me { Some(wire::VERSION) } else { self.versions.of(node) }
+        if node == self.local.me { Some(wire::NEWEST) } else { self.versions.of(node) }
     }
 
     pub(crate) fn activities(&self) -> &Map<NodeId, Activity> {
         &self.activities
+    }
+
+    pub(crate) fn supplies(&self) -> &Map<NodeId, Supply> {
+        &self.supplies
     }
 
     pub(crate) fn partners(&self) -> &Map<NodeId, Instant> {
@@ -130,6 +138,7 @@ impl Cluster {
         let before = core::mem::replace(&mut self.local, local.clone()).directory;
         self.stewards.reconfigure(&local.config, &local.directory);
         self.rooms.clear();
+        self.supplies.retain(|host, _| local.directory.node(*host).is_some());
         for (node, peer) in self.membership.peers() {
             if let Some(site) = local.directory.site_of(node) {
                 let host = &peer.heartbeat.host;
@@ -194,6 +203,13 @@ impl Cluster {
             };
         }
         self.note_configuration(now, written_at, host, extension.configuration.as_ref());
+    }
+
+    pub(crate) fn note_supply(&mut self, host: NodeId, supply: Option<Supply>) {
+        match supply {
+            Some(supply) => self.supplies.insert(host, supply),
+            None => self.supplies.remove(&host),
+        };
     }
 
     /// Whether a member runs a release without restart migration.

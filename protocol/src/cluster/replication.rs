@@ -13,6 +13,7 @@ use super::{
     routes::Routes,
 };
 use crate::{
+    battery::Supply,
     config::Config,
     directory::Directory,
     ids::{Incarnation, LinkId, NodeId, SiteId},
@@ -52,6 +53,8 @@ pub(crate) enum Replicated {
     /// With the version of the host's inventory then, and what the host has measured.
     Status(Box<HostStatus>, u64, RoundTrips),
     Inventory(InventoryPart),
+    /// The status of a host that reads a UPS. This has no form in version 15.
+    Supplied(Box<HostStatus>, u64, RoundTrips, Supply),
 }
 
 /// What a host reports to all others in every round.
@@ -137,6 +140,18 @@ pub(crate) fn validate_batch(bytes: &[u8]) -> Result<(), String> {
     let batch: Batch = wire::decode_as(FORMAT, bytes).map_err(|error| error.to_string())?;
     let mut records = batch.page.iter().flat_map(|page| &page.records);
     records.try_for_each(|record| Replicated::read(record).map(drop))
+}
+
+/// The same batch with each record changed. `None` if it is malformed.
+pub(crate) fn convert_batch(
+    bytes: &[u8],
+    convert: impl Fn(Replicated) -> Replicated,
+) -> Option<Vec<u8>> {
+    let mut batch: Batch = wire::decode_as(FORMAT, bytes).ok()?;
+    for record in batch.page.iter_mut().flat_map(|page| &mut page.records) {
+        record.body = wire::encode(&convert(Replicated::read(record).ok()?));
+    }
+    Some(wire::encode_as(FORMAT, &batch))
 }
 
 /// Whether a message is for [`Replication::receive`].
@@ -377,7 +392,7 @@ impl Replication {
 impl Replicated {
     fn key(&self) -> (Slot, (Incarnation, u64)) {
         match self {
-            Self::Status(status, ..) => {
+            Self::Status(status, ..) | Self::Supplied(status, ..) => {
                 (Slot::Status, (status.heartbeat.incarnation, status.heartbeat.number))
             }
             Self::Inventory(one) => (Slot::Inventory(one.part), (one.incarnation, one.version)),

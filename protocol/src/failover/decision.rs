@@ -166,8 +166,13 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
         self.settings().vms.keys().filter_map(|vm| self.case(*vm))
     }
 
+    /// The other hosts, without those that have switched off and so need no evidence.
+    pub(super) fn present(&self, now: Instant) -> impl Iterator<Item = NodeId> {
+        self.permits.others().filter(move |host| !self.permits.is_absent(now, *host))
+    }
+
     pub(super) fn silent(&self, now: Instant) -> impl Iterator<Item = NodeId> {
-        self.permits.others().filter(move |host| !self.permits.is_up(now, *host))
+        self.present(now).filter(move |host| !self.permits.is_up(now, *host))
     }
 
     /// A host counts as lost after so long without a sign of life.
@@ -256,10 +261,7 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
             *host != case.roles.owner
                 && (case.choice.uses_leases || !self.permits.is_up(now, *host))
         };
-        self.permits
-            .others()
-            .filter(is_needed)
-            .try_for_each(|it| self.could_excuse(now, case, it))?;
+        self.present(now).filter(is_needed).try_for_each(|it| self.could_excuse(now, case, it))?;
         self.check_data(now, case, plan?)
     }
 
@@ -312,7 +314,7 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
             Some(Obstacle::Paused)
         } else if let Some(host) = case.roles.removed {
             Some(Obstacle::Removed(self.permits.host_name(case.vm, host)))
-        } else if !self.permits.can_take_over() {
+        } else if !self.permits.can_take_over() || self.permits.relying().next().is_some() {
             Some(Obstacle::NotReady(name(self.local.me)))
         } else if !self.leases.has_lease(now, case.vm) {
             Some(Obstacle::Unleased(name(self.local.me)))

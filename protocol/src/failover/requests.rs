@@ -83,9 +83,10 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
     /// Of two sides that cannot reach each other, the larger fences first, or else that of the lowest host.
     fn fencing_delay(&self, now: Instant) -> Duration {
         let silent = BTreeSet::from_iter(self.silent(now));
-        let lowest = self.local.directory.nodes().map(|(host, _)| host).min();
+        let hosts = || self.present(now).chain([self.local.me]);
+        let lowest = hosts().min();
         let tie_is_lost = lowest.is_some_and(|it| silent.contains(&it));
-        let is_larger = 2 * silent.len() + usize::from(tie_is_lost) <= self.local.directory.len();
+        let is_larger = 2 * silent.len() + usize::from(tie_is_lost) <= hosts().count();
         self.patience() + if is_larger { Duration::ZERO } else { self.settings().lease }
     }
 
@@ -120,6 +121,7 @@ impl<S: Deref<Target = State>> Failover<'_, S> {
     pub(crate) fn may_fence(&self, now: Instant, host: NodeId) -> bool {
         self.settings().vms.keys().any(|vm| self.settings().active(*vm).is_some())
             && !self.permits.is_removed()
+            && !self.permits.is_absent(now, host)
             && self.neighbours(now, host).next() == Some(self.local.me)
             && self.is_lost(now, host)
             && !self.renews(now, host)

@@ -1,6 +1,7 @@
 //! What hosts have said about their orderly shutdowns.
 //!
-//! That only delays a failover, or tells how little it would lose. It is no evidence that a VM does not run.
+//! That only delays a failover, or tells how little it would lose. It is no evidence that a VM does not run, unless it
+//! comes with the promise of a host that switches itself off.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 use core::{ops::Deref, time::Duration};
@@ -17,8 +18,10 @@ const REBOOT_LEASES: u32 = 30;
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Shutdown {
-    incarnation: Incarnation,
+    pub(crate) incarnation: Incarnation,
     pub is_reboot: bool,
+    /// Whether the host is empty, and has durably promised the recipient to stay away from all VMs.
+    pub is_promise: bool,
     /// The VMs that have stopped and whose replica the recipient has, each with the time for which that lacks its
     /// writes. This is zero for a final recovery point.
     pub stopped: Vec<(VmId, Duration)>,
@@ -26,7 +29,7 @@ pub struct Shutdown {
 
 impl Shutdown {
     pub fn new(incarnation: Incarnation, is_reboot: bool, stopped: Vec<(VmId, Duration)>) -> Self {
-        Self { incarnation, is_reboot, stopped }
+        Self { incarnation, is_reboot, is_promise: false, stopped }
     }
 }
 

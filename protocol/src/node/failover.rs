@@ -162,6 +162,9 @@ impl Node {
 
     /// Another host shuts down.
     pub fn note_shutdown(&mut self, host: NodeId, shutdown: Shutdown) {
+        if shutdown.is_promise {
+            self.note_switch_off(host, shutdown.incarnation);
+        }
         self.failover.shutdowns.insert(host, shutdown);
     }
 

@@ -132,6 +132,7 @@ impl Node {
                     None => {
                         let copies = self.recoveries_of_copies(now, node);
                         self.inventory_mut().forget_dead(node);
+                        self.end_absence_for_dead(node, whole_site);
                         self.permits_mut().declared_dead(now, node, whole_site, &copies, fx);
                         self.migration_mut().declared_dead(now, node, fx);
                     }

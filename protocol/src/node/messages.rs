@@ -233,19 +233,23 @@ impl Node {
 
     pub(super) fn take_updates(&mut self, now: Instant, updates: Vec<Update>, fx: &mut Effects) {
         for Update { host, written_at, report } in updates {
-            match report {
+            let (status, version, round_trips, supply) = match report {
                 Replicated::Inventory(part) => {
-                    self.inventory_part(written_at, host, &Arc::new(part), fx)
+                    self.inventory_part(written_at, host, &Arc::new(part), fx);
+                    continue;
                 }
-                Replicated::Status(status, version, round_trips) => {
-                    self.bandwidth_mut().take_round_trips(round_trips);
-                    let version = (status.heartbeat.incarnation, version);
-                    self.status(now, written_at, host, *status, fx);
-                    // An unchanged inventory is not sent again: the status confirms it.
-                    for part in self.inventory().parts_of_version(host, version) {
-                        self.inventory_part(written_at, host, &part, fx);
-                    }
+                Replicated::Status(status, version, trips) => (status, version, trips, None),
+                Replicated::Supplied(status, version, trips, it) => {
+                    (status, version, trips, Some(it))
                 }
+            };
+            self.bandwidth_mut().take_round_trips(round_trips);
+            self.cluster.note_supply(host, supply);
+            let version = (status.heartbeat.incarnation, version);
+            self.status(now, written_at, host, *status, fx);
+            // An unchanged inventory is not sent again: the status confirms it.
+            for part in self.inventory().parts_of_version(host, version) {
+                self.inventory_part(written_at, host, &part, fx);
             }
         }
     }
@@ -270,6 +274,9 @@ impl Node {
             .filter(|it| it.incarnation == status.incarnation)
             .map(|it| it.host.hypervisor_up);
         self.requests.note_known(host, status, was_up.is_none());
+        if status.host.takes_arrivals {
+            self.requests.set_switched_off(host, false);
+        }
         if !status.host.hypervisor_up {
             self.manifest.hypervisor_is_down(host, fx);
             self.inventory_mut().hypervisor_is_down(host);

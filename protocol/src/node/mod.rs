@@ -6,7 +6,9 @@
 //! Each component has private state, reads only the components listed before it in [`Node`], and affects others by
 //! emitting events. The exception is the scheduler, which calls the migrations directly to reserve and start.
 
+mod absences;
 mod api;
+mod battery;
 mod failover;
 mod inputs;
 mod links;
@@ -76,6 +78,7 @@ pub struct Node {
     manifest: manifest::State,
     scheduler: scheduler::State,
     replication: crate::replication::State,
+    batteries: battery::State,
     publisher: Publisher,
     warnings: DeadlineWarnings,
     pace: Pace,
@@ -113,6 +116,7 @@ impl Node {
             manifest: manifest::State::default(),
             scheduler: scheduler::State::default(),
             replication: crate::replication::State::default(),
+            batteries: battery::State::default(),
             publisher: Publisher::default(),
             warnings: DeadlineWarnings::default(),
             pace: Pace::new(now, local.config.division_spacing),

@@ -32,6 +32,8 @@ impl Node {
             self.requests.store_outcome(evacuation, outcome, fx);
         }
         self.migration_mut().forget_reported_arrivals();
+        self.review_batteries(now);
+        self.review_absences();
         self.schedule(now, fx);
         self.review_owners(now, fx);
         self.pace.stepped(now);

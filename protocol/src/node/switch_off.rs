@@ -7,6 +7,7 @@ use crate::{
     ids::NodeId,
     switch_off::{Obstacle, Outage},
     time::Instant,
+    vm::Vm,
 };
 
 impl Node {
@@ -32,8 +33,13 @@ impl Node {
         self.check_copies(now)
     }
 
+    /// Whether it would stay on once all VMs that can leave have left.
+    pub(super) fn is_needed_when_evacuated(&self, now: Instant) -> bool {
+        self.host.vms().values().any(Vm::is_pinned) || self.check_copies(now).is_err()
+    }
+
     /// Whether all VMs have durably left.
-    fn check_empty(&self, now: Instant) -> Result<(), Obstacle> {
+    pub(super) fn check_empty(&self, now: Instant) -> Result<(), Obstacle> {
         let (migration, permits) = (self.migration(), self.permits());
         if self.host.hypervisor_down().is_some() || self.host.journal_fault_text().is_some() {
             return Err(Obstacle::Faulty);

@@ -125,11 +125,11 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
     /// Whether this host may take a step for the VM now.
     pub(crate) fn is_leased(&self, now: Instant, vm: VmId) -> bool {
+        let is_mistaken = || self.leases.concerns(vm) && self.mistaken(now, vm).next().is_some();
         self.leases.covers(now, vm)
-            && (!self.leases.concerns(vm)
+            && (!self.is_bound(now, vm) && !is_mistaken()
                 || self.runs(vm)
-                || self.is(vm, is_in_use)
-                || self.mistaken(now, vm).next().is_none())
+                || self.is(vm, is_in_use))
     }
 
     /// The hosts with a seat that may still count on a promise which this host has lost with its files.

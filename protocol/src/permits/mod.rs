@@ -13,6 +13,7 @@
 //!
 //! The component is idle until this host has converted the records of [`crate::compat::ownership`].
 
+mod absences;
 mod destination;
 mod fences;
 pub(crate) mod frame;
@@ -112,8 +113,9 @@ pub(crate) struct State {
     unbooted: BTreeMap<VmId, Instant>,
     /// The hosts that evidence excuses at the time of this review, for each takeover without an operator.
     excuses: BTreeMap<VmId, BTreeSet<NodeId>>,
+    absences: absences::Absences,
     gossip: gossip::State,
-    /// The last daemon of each host that has asked for a seat.
+    /// The last daemon of each host that has asked for a seat, or has announced its return.
     incarnations: BTreeMap<NodeId, Incarnation>,
     /// The conflicts for which an alarm was raised.
     alarmed: BTreeSet<VmId>,

@@ -186,7 +186,7 @@ impl Report<'_> {
 
     fn extension(&self, now: Instant, passes_on: bool) -> Extension {
         Extension {
-            wire_version: wire::VERSION,
+            wire_version: wire::NEWEST,
             configuration: self.cluster.configuration(now, self.bandwidth.is_issuer(), passes_on),
             demand: self.bandwidth.demand(),
         }

@@ -4,6 +4,7 @@
 //! simulated one VM at a time at the estimated capacity, with the bytes that each is expected to put on the wire.
 //! Every blocked VM is listed with all its reasons.
 
+mod batteries;
 mod destinations;
 pub(crate) mod restarts;
 
@@ -16,7 +17,7 @@ use crate::{
     ids::{EvacuationId, LinkId, NodeId, SiteId, VmId},
     inventory::duplicates::runs_too,
     message::{Grouped, HeadVm, InventoryVm, Stage, VmState},
-    order::{Contender, common_order},
+    order::{Contender, common_order, hosts_first::HostsFirst},
     pause::Pause,
     preflight::{Verdict, Verdicts},
     restart::{Consent, rule::Choice},
@@ -72,6 +73,15 @@ pub struct Limit {
     pub at_ms: u64,
     /// Whether it is the end of its host's power, not the evacuation's deadline.
     pub is_power: bool,
+}
+
+impl Limit {
+    /// The earliest limit in the future. Limits that have passed no longer apply.
+    fn earliest(terms: &Terms, power_ms: Option<u64>) -> Option<Self> {
+        let deadline = terms.deadline_ms.map(|at_ms| Self { at_ms, is_power: false });
+        let power = power_ms.map(|at_ms| Self { at_ms, is_power: true });
+        [deadline, power].into_iter().flatten().min_by_key(|limit| (limit.at_ms == 0, limit.at_ms))
+    }
 }
 
 /// A whole plan.
@@ -171,11 +181,8 @@ impl Candidate {
         }
     }
 
-    /// By when it must have left: the earliest limit in the future. Limits that have passed no longer apply.
     fn limit(&self, terms: &Terms) -> Option<Limit> {
-        let deadline = terms.deadline_ms.map(|at_ms| Limit { at_ms, is_power: false });
-        let power = self.power_ms.map(|at_ms| Limit { at_ms, is_power: true });
-        [deadline, power].into_iter().flatten().min_by_key(|limit| (limit.at_ms == 0, limit.at_ms))
+        Limit::earliest(terms, self.power_ms)
     }
 
     /// Whether its host reports it as blocked.
@@ -235,6 +242,11 @@ impl Report<'_> {
         let late =
             |all: &BTreeMap<VmId, Choice>| all.values().filter(|it| **it == Choice::Late).count();
         let would_save = late(&chosen).saturating_sub(late(&possible));
+        let shared = self.shared_batteries(now, (terms, selection), &candidates, &volumes);
+        let decision =
+            shared.as_ref().map(|it| it.decide(&candidates, &chosen)).unwrap_or_default();
+        let switch_off = shared.and_then(|it| it.gain(&decision, &candidates, &chosen));
+        let mut restarts = Vec::new();
         candidates.retain(|candidate| {
             let Some(Choice::Restart(timing)) = chosen.get(&candidate.one.vm.id) else {
                 return true;
@@ -242,14 +254,16 @@ impl Report<'_> {
             let planned = self.planned_restart(candidate, terms, *timing);
             (plan.bytes, plan.total_ms) =
                 (plan.bytes.saturating_add(planned.vm.disk), plan.total_ms.max(planned.finish_ms));
-            plan.vms.push(planned);
+            restarts.push(planned);
             false
         });
-        let restarted = plan.vms.iter().map(|it| it.vm.id).collect();
+        let restarted = restarts.iter().map(|it| it.vm.id).collect();
         let within_sites = terms.to.iter().map(|site| self.local.directory.site_link(*site));
         for link in self.local.directory.links().map(|(link, _)| link).chain(within_sites) {
-            self.walk(now, link, terms, &candidates, &volumes, &mut plan);
+            self.walk(now, link, (terms, &decision.first), &candidates, &volumes, &mut plan);
         }
+        decision.extend_limits(terms, &mut plan);
+        plan.vms.extend(restarts);
         plan.vms.sort_by_key(|planned| (planned.start_ms, planned.finish_ms, planned.vm.id));
         for candidate in candidates.iter().filter(|candidate| candidate.link.is_none()) {
             plan.vms.push(PlannedVm {
@@ -265,7 +279,7 @@ impl Report<'_> {
                 reasons: candidate.reasons.clone(),
             });
         }
-        Outlook { plan, restarted, would_save }
+        Outlook { plan, restarted, would_save, switch_off }
     }
 
     /// The VMs with their destinations and volumes, and a plan that says only which hosts are unknown.
@@ -389,7 +403,7 @@ impl Report<'_> {
         &self,
         now: Instant,
         link: LinkId,
-        terms: &Terms,
+        (terms, first): (&Terms, &HostsFirst),
         candidates: &[Candidate],
         volumes: &Map<VmId, Volume>,
         plan: &mut Plan,
@@ -448,7 +462,8 @@ impl Report<'_> {
         let tuning = self.local.config.tuning();
         let is_guess = self.bandwidth.capacities().get(&link).is_none_or(|one| one.is_assumed());
         let mut ends = Ends::default();
-        let order = common_order(tuning, usable, remaining, heads.collect(), usize::MAX);
+        let mut order = common_order(tuning, usable, remaining, heads.collect(), usize::MAX);
+        first.apply(&mut order);
         for mut contender in order {
             let Some(candidate) = candidates.iter().find(|one| one.one.vm.id == contender.vm.vm)
             else {

@@ -88,12 +88,13 @@ impl Publisher {
             let bytes: usize = records.iter().map(|it| wire::encode(it).len()).sum();
             self.next_round = round + (bytes / BYTES_PER_ROUND) as u64;
         }
-        records.push(Replicated::Status(
-            status,
-            // It must not confirm an outdated version.
-            self.version + u64::from(has_changed && !is_due),
-            report.bandwidth.own_round_trips(now),
-        ));
+        // It must not confirm an outdated version.
+        let version = self.version + u64::from(has_changed && !is_due);
+        let round_trips = report.bandwidth.own_round_trips(now);
+        records.push(match report.host.supply() {
+            Some(supply) => Replicated::Supplied(status, version, round_trips, supply),
+            None => Replicated::Status(status, version, round_trips),
+        });
         records
     }
 

@@ -43,6 +43,8 @@ pub(crate) struct Requests {
     restarted: Map<(EvacuationId, VmId), Stopped>,
     recoveries: Map<VmId, Vec<Recovery>>,
     known_by: ByNode<Set<EvacuationId>>,
+    /// The hosts that have switched off, and have not accepted VMs since.
+    switched_off: Set<NodeId>,
     /// When the active evacuations, and when all, were last journalled.
     saved_at: Instant,
     all_saved_at: Instant,
@@ -59,6 +61,7 @@ impl Requests {
             restarted: Map::new(),
             recoveries: Map::new(),
             known_by: ByNode::default(),
+            switched_off: Set::new(),
             saved_at: local.started_at,
             all_saved_at: local.started_at,
         }

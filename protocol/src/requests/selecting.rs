@@ -52,12 +52,25 @@ impl Requests {
     }
 
     /// Whether a selection lets a VM on the host `at` go to a host of its destination sites. A VM that returns goes
-    /// to its original site; within a site, only its original host is worth a migration.
+    /// to its original site; within a site, only its original host is worth a migration. It waits for a host that
+    /// has switched off.
     pub(crate) fn permits(&self, selection: &Selection, at: NodeId, vm: VmId, to: NodeId) -> bool {
         let site = |node| self.local.directory.site_of(node);
         self.home(selection, vm).is_none_or(|home| {
-            to == home || site(to) != site(at) && site(home).is_none_or(|it| site(to) == Some(it))
+            let is_near = site(to) != site(at) && site(home).is_none_or(|it| site(to) == Some(it));
+            to == home || is_near && !self.is_switched_off(home)
         })
+    }
+
+    pub(crate) fn is_switched_off(&self, host: NodeId) -> bool {
+        self.switched_off.contains(&host) && self.local.directory.node(host).is_some()
+    }
+
+    pub(crate) fn set_switched_off(&mut self, host: NodeId, is_off: bool) {
+        match is_off {
+            true => self.switched_off.insert(host),
+            false => self.switched_off.remove(&host),
+        };
     }
 
     /// The active evacuations that are to move a VM from a host.

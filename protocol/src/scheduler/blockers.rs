@@ -137,7 +137,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
                 self.cluster.newest_report(node).filter(|_| self.cluster.is_reachable(now, node));
             let host = report.map(|report| report.host);
             let why = match host {
-                None => Blocker::Unreachable.text(),
+                None => self.why_unreachable(node),
                 Some(_) if self.cluster.denies_site(node) => Blocker::OtherSite.text(),
                 Some(host) if !host.takes_arrivals => self.why_not_accepting(node, &host),
                 Some(_) if self.migration.eligibility().blocks(vm.id, node) => {
@@ -165,6 +165,13 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
             reasons.push(Blocker::NoDestination.text());
         }
         reasons
+    }
+
+    pub(crate) fn why_unreachable(&self, node: NodeId) -> String {
+        match self.requests.is_switched_off(node) {
+            true => Blocker::SwitchedOff.text(),
+            false => Blocker::Unreachable.text(),
+        }
     }
 
     /// Why a host accepts no VMs, and what ends that.

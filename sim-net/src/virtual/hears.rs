@@ -75,13 +75,14 @@ impl World {
         let hidden = if self.has_gates { super::gate::hidden_memory(&one.hypervisor) } else { 0 };
         let used = one.hypervisor.memory_used() - hidden;
         let left = |(at, known): (u64, bool)| known.then(|| at.saturating_sub(self.now));
+        let own_runtime_ms = one.power_ends.and_then(left).map(|left| left / MILLISECOND);
         let sample = HostSample {
             memory_total: one.hypervisor.memory,
             memory_free: one.hypervisor.memory.saturating_sub(used),
             processors: 16,
             cpu_free_permille: 800,
             nic_speed: BytesPerSec(one.nic as u64),
-            runtime_left_ms: one.power_ends.and_then(left).map(|left| left / MILLISECOND),
+            runtime_left_ms: own_runtime_ms.or(self.batteries.runtime_ms(self.now, host)),
             ..HostSample::default()
         };
         let mut list = one.hypervisor.list();
@@ -97,6 +98,7 @@ impl World {
         }
         self.tell(host, Input::Vms(list));
         self.tell(host, Input::Host(sample));
+        self.read_ups(host);
     }
 
     /// Tells a daemon, now or when it wakes up.

@@ -10,6 +10,7 @@
 //! - Every check of [`checks`] is made after every event.
 //! - Nothing here reads a clock, a file or a socket; [`scenario::read`] alone opens files.
 
+mod batteries;
 mod bounds;
 mod bursts;
 pub mod calibration;

@@ -2,13 +2,15 @@
 # On battery, an evacuated host asks systemd to switch it off, if its own file allows that and nothing depends on it.
 . "$(dirname "$0")/../lib/case.sh"
 . "$(dirname "$0")/../lib/systemd.sh"
-lab_up A=a1,a2 B=b1
+lab_up A=a1,a2 B=b1,b2
 use_systemd
 load_hooks
 tiny_vm a1 pinned
 local_vm a2 db
+tiny_vm b2 web
 join_cluster
-protect_once a2 B db
+protect_once a2 b1 db
+protect_once b2 b1 web
 lifeboat policy pinned --migrate never
 start_ups
 use_ups 5s 'switch_off = true'
@@ -32,8 +34,17 @@ shut_down a2 poweroff
 eventually has_event a1 'a1 stays on, because the VM pinned is still there'
 expect_nothing find "$(host_path a1 /run)" -maxdepth 1 -name poweroff
 expect_state b1 db running
-says b1 status '.stranded_vms == [] and .powered_off == ["a2"]'
+says b1 status '.stranded_vms == [] and .powered_off == ["a2"] and .switched_off == ["a2"]'
 expect_output 'to be switched on again: a2' lifeboat_at b1 status
+
+echo '== it raises no alarm'
+says b1 status '[.problems[] | select(.code != "on-battery")] == []'
+
+echo '== a recovery needs no confirmation for it'
+blackout b2
+eventually can_recover b1 b2
+recover_at b1 --from b2
+expect_state b1 web running
 
 echo '== a refusal by systemd is reported'
 touch "$(host_path a1 /run/refuses-poweroff)"
@@ -41,7 +52,20 @@ lifeboat policy pinned --migrate auto
 eventually says a1 status '.daemon_problems | tostring | test("cannot switch off: Access denied")'
 expect_state b1 pinned running
 
-echo '== it rejoins after its boot'
+echo '== restore waits for it, although a1 could take its VM'
 ups OL
+eventually says b1 status '.power.a1.on_battery == false'
+for id in $(lifeboat_at b1 status --json | jq -r '[.evacuations[] | select(.state != "cancelled").id] | reverse[]'); do
+    lifeboat_at b1 restore "$id" --yes --detach
+done
+eventually expect_state a1 pinned running
+eventually says b1 vms 'any(.[]; .name == "db" and (.reasons | tostring | test("switched off")))'
+
+echo '== after its boot, it takes no VM while a lost host may count on its being off'
 boot_host a2
-eventually says b1 status '.powered_off == [] and all(.hosts[]; .state == "alive")'
+eventually says b1 status '.powered_off == []'
+eventually says a2 status '.return_awaits == ["b2"]'
+expect_state b1 db running
+eventually lifeboat_at a2 cancel --declare-dead b2 --yes
+eventually expect_state a2 db running
+eventually test ! -e "$(host_path a2 /var/lib/lifeboat/absence.json)"

@@ -23,17 +23,26 @@ serve_volumes() {
         eventually on a1 qemu-img info "nbd://$STORAGE:${PORT[$vm]}/data"
     done
 }
+# The stand-in for systemd leaves this file, and the next boot removes it.
+expect_no_switch_off() { # HOST
+    [[ ! -e $(host_path "$1" /run/poweroff) ]] || fail "$1 has switched off on mains"
+}
 power_off() {
+    expect_no_switch_off "$1"
     begin_shutdown "$1" poweroff
     [[ -z ${2:-} ]] || virsh_at "$1" "${2//$'\n'/;}" >/dev/null
     stop_guests "$1" 1
     end_shutdown "$1"
 }
 power_on() { boot_host "$1"; }
-reboot_host() { shut_down "$1" reboot && boot_host "$1"; }
+reboot_host() { expect_no_switch_off "$1" && shut_down "$1" reboot && boot_host "$1"; }
 cut_power() {
     local host
-    for host; do ! has_power "$host" || blackout "$host"; done
+    for host; do
+        has_power "$host" || continue
+        expect_no_switch_off "$host"
+        blackout "$host"
+    done
 }
 restart_lifeboat() {
     stop_daemon "$1"
@@ -60,8 +69,14 @@ build_site
 ALLOW='features = ["disk:network"]' failover_cluster
 join_arbiter c1
 await_watchdogs a1
+UPS_HOST=$STORAGE
+start_ups
+use_ups 1m 'switch_off = true'
 protect_site
 settle
 live
-for host in "${HOSTS[@]}"; do expect_resets "$host" 0; done
+for host in "${HOSTS[@]}"; do
+    expect_resets "$host" 0
+    expect_no_switch_off "$host"
+done
 expect_no_output ' twice ' cat "$INSTANCES"

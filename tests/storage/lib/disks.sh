@@ -77,7 +77,7 @@ syncs() { cat "$SHARED/$1.wire.log"; } # HOST
 
 # A running VM without a system, with the disk $IMAGES/NAME.qcow2 and no autostart.
 tiny_vm() { # HOST NAME [DEVICE_XML [DRIVER_ATTRIBUTES]]
-    image "$1" "$IMAGES/$2.qcow2" 16M
+    image "$1" "$IMAGES/$2.qcow2" $((${MIB_OF_DATA:-2} + 14))M "${MIB_OF_DATA:-2}"
     virsh_at "$1" define /dev/stdin <<XML
 <domain type='qemu'><name>$2</name><memory unit='MiB'>16</memory><features><acpi/></features>
 <os><type arch='x86_64' machine='pc'>hvm</type></os>

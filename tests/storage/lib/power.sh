@@ -2,16 +2,17 @@
 
 SERVICE=$GUEST/service
 
-ups() { # STATUS [SECONDS_UNTIL_LOW]
+ups() { # STATUS [SECONDS_UNTIL_LOW [LOAD_PERCENT]]
     printf 'ups.status: %s\nbattery.runtime: %s\nbattery.runtime.low: 60\n' "$1" $((${2:-900} + 60)) >"$WORK/nut/new"
+    [[ -z ${3:-} ]] || echo "ups.load: $3" >>"$WORK/nut/new"
     mv "$WORK/nut/new" "$WORK/nut/rack.seq"
 }
 
-# Debian's NUT on a1, on mains. With UPS_SAYS, it reports only that; it never forgets a variable.
+# Debian's NUT on UPS_HOST (default: a1), on mains. With UPS_SAYS, it reports only that; it never forgets a variable.
 start_ups() {
     mkdir "$WORK/nut"
     printf 'pollinterval = 1\n[rack]\ndriver = dummy-ups\nport = rack.seq\n' >"$WORK/nut/ups.conf"
-    echo "LISTEN $(address a1) 3493" >"$WORK/nut/upsd.conf"
+    echo "LISTEN $(address "${UPS_HOST:-a1}") 3493" >"$WORK/nut/upsd.conf"
     : >"$WORK/nut/upsd.users"
     if [[ -n ${UPS_SAYS:-} ]]; then echo "$UPS_SAYS" >"$WORK/nut/rack.seq"; else ups OL; fi
     start_nut dummy-ups -a rack
@@ -19,14 +20,14 @@ start_ups() {
     start_nut upsd
 }
 
-start_nut() { lab spawn a1 "$1" -- env NUT_{CONF,STATE,ALTPID}PATH="$WORK/nut" "/lib/nut/$1" -F -u root "${@:2}"; }
+start_nut() { lab spawn "${UPS_HOST:-a1}" "$1" -- env NUT_{CONF,STATE,ALTPID}PATH="$WORK/nut" "/lib/nut/$1" -F -u root "${@:2}"; }
 
 # Has the running daemons of site A read that UPS.
 use_ups() { # EVACUATE_AFTER [FURTHER_KEYS]
     local host
     for host in "${HOSTS[@]}"; do
         [[ $host == a* ]] || continue
-        printf '\n[power]\nups = "rack@%s"\nevacuate_after = "%s"\nevacuate_to = ["B"]\n%s\n' "$(address a1)" "$1" "${2:-}" >>"$(config "$host")"
+        printf '\n[power]\nups = "rack@%s"\nevacuate_after = "%s"\nevacuate_to = ["B"]\n%s\n' "$(address "${UPS_HOST:-a1}")" "$1" "${2:-}" >>"$(config "$host")"
         sync_config "$host"
         lab kill "$host" lifeboat HUP
         eventually says b1 status ".power.$host.battery_ms > 0"

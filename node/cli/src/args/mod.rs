@@ -420,9 +420,23 @@ pub fn command() -> clap::Command {
     let battery = battery.conflicts_with_all(["kill", "json", "svg"]).help(
         "Site a loses power after this time, such as 30s. Guests that would be late are restarted",
     );
-    command
-        .mut_subcommand("report", |one| one.arg(html))
-        .mut_subcommand("demo", |one| add_demo_failover(one.args([web, battery])))
+    command.mut_subcommand("report", |one| one.arg(html)).mut_subcommand("demo", |one| {
+        add_demo_switch_off(add_demo_failover(one.args([web, battery])))
+    })
+}
+
+fn add_demo_switch_off(demo: clap::Command) -> clap::Command {
+    let flag = Arg::new("switch-off").long("switch-off").action(clap::ArgAction::SetTrue);
+    let flag = flag.conflicts_with_all(["failover", "kill", "json", "svg"]).help(
+        "Show how empty hosts switch off, so that a short battery lasts. --battery sets its \
+         runtime with all hosts on. The link's default becomes 120Mbit/s",
+    );
+    demo.arg(flag).mut_arg("wan", |wan| wan.default_value_if("switch-off", "true", "120Mbit/s"))
+}
+
+/// `--switch-off` in the matches of `demo`.
+pub(super) fn shows_switch_off(matches: &ArgMatches) -> bool {
+    matches.get_flag("switch-off")
 }
 
 fn add_demo_failover(demo: clap::Command) -> clap::Command {

@@ -133,8 +133,10 @@ impl HostShutdown {
     }
 
     fn may_go_on(&mut self, node: &Node, awaits_rounds: bool) -> bool {
-        let may_restart =
-            node.power_of(node.id()).on_battery || node.emptied_for(clock::now()).is_some();
+        let host = node.directory().name(node.id());
+        let may_restart = (node.power_of(node.id()).on_battery
+            || node.emptied_for(clock::now()).is_some())
+            && node.vms_view(clock::now()).iter().any(|it| it.host == host);
         let waits = self.awaits_restart(node)
             || awaits_rounds
             || node.departures().all().any(Departure::is_restart)

@@ -258,6 +258,7 @@ impl Daemon {
             self.calls.announce();
         }
         self.node.set_power(power);
+        self.node.set_battery(clock::now(), self.services.battery());
         if self.host_shutdown.is_none() {
             self.services.review_switch_off(clock::now(), &self.node);
         }

@@ -4,12 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lifeboat_hypervisor::preflight::Finding;
 use lifeboat_protocol::{
-    Node, NodeId, SiteId, VmId, codes::Code, evacuation::State, membership::Liveness,
-    message::VmState, plan::Outlook, view::NodeView, vm::RunState,
+    EvacuationId, Node, NodeId, SiteId, VmId,
+    battery::{Gain, Point},
+    codes::Code,
+    evacuation::State,
+    membership::Liveness,
+    message::VmState,
+    plan::Outlook,
+    time::milliseconds,
+    view::NodeView,
+    vm::RunState,
 };
 
 use crate::{
-    api::outage::{Outage, PowerInfo, Stranded},
+    api::outage::{BatteryPoint, Outage, PowerInfo, Stranded, SwitchOffGain},
     drivers::clock,
     units::format_duration,
 };
@@ -28,6 +36,12 @@ pub(super) fn describe(node: &Node) -> Outage {
     let shutdowns = node.shutdowns();
     let is_off = |host: &&NodeView| shutdowns.get(&host.id).is_some_and(|it| !it.is_reboot);
     let powered_off = lost.iter().filter(is_off).map(|host| host.name.clone()).collect();
+    let names = |is: &dyn Fn(NodeId) -> bool| {
+        Vec::from_iter(lost.iter().filter(|host| is(host.id)).map(|host| host.name.clone()))
+    };
+    let relying = node.relying_hosts();
+    let switched_off = names(&|host| node.is_absent(clock::now(), host));
+    let return_awaits = names(&|host| relying.contains(&host));
     // The VMs of a daemon that has stopped in good order run on.
     lost.retain(|host| {
         host.liveness == Liveness::Dead
@@ -37,6 +51,8 @@ pub(super) fn describe(node: &Node) -> Outage {
     Outage {
         power: power.collect(),
         powered_off,
+        switched_off,
+        return_awaits,
         stranded_vms: if lost.is_empty() { Vec::new() } else { stranded(node, &lost) },
     }
 }
@@ -80,13 +96,32 @@ fn stranded(node: &Node, lost: &[NodeView]) -> Vec<Stranded> {
         .collect()
 }
 
+pub(super) fn battery_history(node: &Node, id: EvacuationId) -> Vec<BatteryPoint> {
+    let point = |it: &Point| BatteryPoint {
+        at_ms: milliseconds(it.at),
+        runtime_ms: milliseconds(it.runtime),
+        load_percent: it.load_permille.map(|it| it / 10),
+        hosts_on: it.hosts_on,
+    };
+    node.battery_history(id).iter().map(point).collect()
+}
+
+pub(super) fn switch_off_gain(gain: Gain) -> SwitchOffGain {
+    let Gain { vms, without, as_configured, with_all, is_measured: measured, .. } = gain;
+    SwitchOffGain { vms, without, as_configured, with_all, measured }
+}
+
 /// How long a host runs on if mains fails now, or has failed.
 pub(super) fn battery_ms(node: &Node, host: &NodeView) -> Option<u64> {
     node.power_of(host.id).battery_ms.or(host.host?.runtime_left_ms)
 }
 
 /// A warning if a source's battery is too short. `outlook` is that of an evacuation within `battery_ms`.
-pub(super) fn check_battery(battery_ms: u64, outlook: &Outlook) -> Option<Finding> {
+pub(super) fn check_battery(
+    battery_ms: u64,
+    outlook: &Outlook,
+    gain: Option<Gain>,
+) -> Option<Finding> {
     let is_late =
         |it: &&lifeboat_protocol::plan::PlannedVm| it.to.is_some() && it.finish_ms > battery_ms;
     let (late, restarted) =
@@ -101,6 +136,10 @@ pub(super) fn check_battery(battery_ms: u64, outlook: &Outlook) -> Option<Findin
     let fix = match outlook.would_save {
         0 => "protect the VMs and allow restarts, or add bandwidth or batteries".to_owned(),
         more => format!("`lifeboat policy VM --restart if-late` would save {more} more"),
+    };
+    let fix = match gain.and_then(|it| switch_off_gain(it).describe()) {
+        Some(gain) => format!("{gain}; otherwise {fix}"),
+        None => fix,
     };
     (late > 0).then(|| Finding::warning(Code::BatteryShort.name(), problem, fix))
 }

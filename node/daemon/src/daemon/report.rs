@@ -208,6 +208,7 @@ impl<'a> Reporter<'a> {
             services: Vec::new(),
             failed_restarts: Vec::new(),
             at_risk: None,
+            battery: super::outage::battery_history(self.node, id),
             restore: None,
         })
     }

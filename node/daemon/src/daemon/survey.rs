@@ -179,13 +179,14 @@ impl Survey {
 
     pub(super) fn into_plan(self, node: &Node) -> CheckedPlan {
         let pinned = select::pinned(node, &self.terms).into_iter().map(|vm| vm.name).collect();
-        let Outlook { plan, restarted, would_save, .. } =
+        let Outlook { plan, restarted, would_save, switch_off, .. } =
             self.outlook(node, &self.terms, self.consent);
         let restarted = restarted.iter().map(VmId::to_string).collect();
         CheckedPlan {
             pinned,
             restarted,
             restart_would_save: would_save,
+            switch_off: switch_off.map(outage::switch_off_gain),
             ..with_checks(node, plan, self.vms)
         }
     }
@@ -247,9 +248,12 @@ impl Survey {
     }
 
     fn check_power(&mut self, node: &Node) {
-        let short = self
-            .outlook_on_battery(node)
-            .and_then(|(outlook, ms, host)| Some((host, outage::check_battery(ms, &outlook)?)));
+        let short = self.outlook_on_battery(node).and_then(|(outlook, ms, host)| {
+            // That outlook takes the runtime for a deadline, which no switch-off moves.
+            let gain =
+                outlook.switch_off.and_then(|_| self.outlook(node, &self.terms, None).switch_off);
+            Some((host, outage::check_battery(ms, &outlook, gain)?))
+        });
         for HostCheck { view, findings, .. } in &mut self.hosts {
             let own = short.iter().filter(|(host, _)| *host == view.id).map(|(_, it)| it.clone());
             if let Ok(findings) = findings {

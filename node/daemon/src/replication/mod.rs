@@ -2,6 +2,7 @@
 //!
 //! Disk data goes through the carrier, on the link's tokens.
 
+mod absence;
 mod confirmations;
 mod declarations;
 mod follow;
@@ -54,6 +55,8 @@ pub(crate) struct Replication {
     promised: Arc<Promised>,
     notes: Arc<Notes>,
     shutdown: HostShutdown,
+    /// Held while the promise of absence is read and stored.
+    absence: tokio::sync::Mutex<()>,
     protects_all: AtomicBool,
 }
 
@@ -75,6 +78,7 @@ impl Replication {
             promised: Arc::default(),
             notes: Arc::new(Notes::new(&config.state_dir)),
             shutdown: HostShutdown::default(),
+            absence: tokio::sync::Mutex::default(),
             protects_all: AtomicBool::default(),
         })
     }
@@ -84,6 +88,7 @@ impl Replication {
         let (local, shutdown) = (&self.local, async {
             let running = self.open_running(client).await;
             tokio::join!(
+                self.announce_return(client),
                 self.start_interrupted(client),
                 self.follow_running(client, running),
                 self.follow_shutdown(client)

@@ -11,7 +11,7 @@ use std::{
 
 use futures::future::join_all;
 use lifeboat_hypervisor::{RunState, VmId};
-use lifeboat_protocol::{Incarnation, failover::Shutdown};
+use lifeboat_protocol::{Incarnation, NodeId, failover::Shutdown};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -48,6 +48,8 @@ pub(super) struct HostShutdown {
 struct Progress {
     incarnation: Incarnation,
     is_reboot: bool,
+    /// The hosts that get the promise of a host that switches off.
+    promised: BTreeSet<NodeId>,
     /// The interrupted VMs that the next boot knows of, or need not know of.
     noted: BTreeSet<VmId>,
     /// When each interrupted VM was first seen off.
@@ -102,13 +104,21 @@ impl Replication {
         let mut progress = self.shutdown.progress.lock().await;
         let progress = match &mut *progress {
             Some(progress) => progress,
-            none => none.insert(Progress {
-                incarnation: self.local.decider.read(|node, _| node.incarnation()).await,
-                is_reboot: systemd::reboots().await,
-                noted: BTreeSet::new(),
-                stopped: BTreeMap::new(),
-                told: BTreeMap::new(),
-            }),
+            none => {
+                let is_reboot = systemd::reboots().await;
+                none.insert(Progress {
+                    incarnation: self.local.decider.read(|node, _| node.incarnation()).await,
+                    is_reboot,
+                    promised: if is_reboot {
+                        BTreeSet::new()
+                    } else {
+                        self.promise_absence(client).await
+                    },
+                    noted: BTreeSet::new(),
+                    stopped: BTreeMap::new(),
+                    told: BTreeMap::new(),
+                })
+            }
         };
         let listed = self.local.hypervisor.vms().await.unwrap_or_default();
         let (off, active): (Vec<_>, Vec<_>) =
@@ -142,7 +152,8 @@ impl Replication {
         };
         let news = self.local.reachable().into_iter().filter_map(|host| {
             let stopped = statuses.iter().filter_map(|it| loss_at(&host, it)).collect();
-            let shutdown = Shutdown::new(progress.incarnation, progress.is_reboot, stopped);
+            let mut shutdown = Shutdown::new(progress.incarnation, progress.is_reboot, stopped);
+            shutdown.is_promise = progress.promised.contains(&NodeId::of(&host));
             (progress.told.get(&host) != Some(&shutdown)).then_some((host, shutdown))
         });
         let told = news.map(async |(host, shutdown)| {

@@ -20,17 +20,16 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.others().filter(|host| self.is_silent(now, *host)).collect()
     }
 
-    /// A host that is reachable is asked, whatever the operator has said of it.
+    /// A host that is reachable is asked, whatever the operator has said of it. One that has switched off is not.
     pub(super) fn excused(&self, now: Instant, vm: VmId, terms: &Terms) -> BTreeSet<NodeId> {
         let is_proved = |host| self.state.excuses.get(&vm).is_some_and(|it| it.contains(&host));
         let is_excused = |host: &NodeId| {
             terms.lost.contains(host) && !self.is_up(now, *host)
                 || terms.without.contains(host) && self.is_silent(now, *host)
         };
-        self.others()
-            .filter(is_excused)
-            .filter(|it| !terms.needs_evidence || is_proved(*it))
-            .collect()
+        let is_confirmed =
+            |it: &NodeId| is_excused(it) && (!terms.needs_evidence || is_proved(*it));
+        self.others().filter(|it| is_confirmed(it) || self.is_absent(now, *it)).collect()
     }
 
     /// The VMs whose takeovers need evidence.

@@ -276,7 +276,7 @@ impl Report<'_> {
             self.cluster.observed().up_peer(now, node).map(|peer| peer.heartbeat.host)
         };
         match host {
-            None => Err(Blocker::Unreachable.text()),
+            None => Err(self.scheduler.why_unreachable(node)),
             Some(_) if self.cluster.denies_site(node) => Err(Blocker::OtherSite.text()),
             Some(HostReport { hindrance: Some(it), .. }) => {
                 Err(it.problem(&Blocker::PartFailed { part: it.what(), wrong: it.wrong() }.text()))

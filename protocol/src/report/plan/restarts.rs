@@ -8,6 +8,7 @@ use core::time::Duration;
 
 use super::{Candidate, Plan, PlannedVm, Report, Terms, Volume};
 use crate::{
+    battery::Gain,
     ids::{NodeId, VmId},
     preflight::Verdicts,
     restart::{
@@ -32,6 +33,8 @@ pub struct Outlook {
     pub restarted: BTreeSet<VmId>,
     /// How many more VMs would be in time, if those without a choice of their own had [`Consent::IfLate`].
     pub would_save: usize,
+    /// What switching empty hosts off gains. `None` unless the sources share a battery that is too short.
+    pub switch_off: Option<Gain>,
 }
 
 impl Report<'_> {
@@ -89,45 +92,55 @@ impl Report<'_> {
         volumes: &Map<VmId, Volume>,
         otherwise: Consent,
     ) -> BTreeMap<VmId, Choice> {
-        let entrant = |candidate: &Candidate| {
-            let (vm, source, (to, link)) =
-                (&candidate.one.vm, candidate.source, candidate.to.zip(candidate.link)?);
-            let (usable, volume) = (self.bandwidth.usable(link), volumes[&vm.id]);
-            let interface = usable.limited_by([self.bandwidth.interface_of(source)]);
-            let alone = usable.limited_by([
-                self.bandwidth.most_between(source, to),
-                self.bandwidth.window_rate(now, link),
-            ]);
-            let cost = |bytes, dirty_rate, reading: Duration| {
-                let at = |rate: BytesPerSec| precopy_time(bytes, rate.0, dirty_rate);
-                Cost {
-                    link: at(usable),
-                    host: at(interface).saturating_add(reading),
-                    alone: at(alone).saturating_add(reading),
-                }
-            };
-            let (progress, disk, reading) = match candidate.is_under_way() {
-                _ if self.is_restarting(source, vm.id) => {
-                    (Progress::Restarting, vm.disk.min(candidate.one.remaining), Duration::ZERO)
-                }
-                true => (Progress::Migrating, vm.disk, Duration::ZERO),
-                false => (Progress::Waiting, vm.disk, candidate.comparison),
-            };
-            Some(Entrant {
-                vm: vm.id,
-                source,
-                link,
-                priority: vm.policy.priority,
-                consent: candidate.consent.unwrap_or(otherwise),
-                progress,
-                live: cost(volume.wire, vm.rewrites(), reading.saturating_add(volume.at_least)),
-                restart: cost(disk, 0, candidate.comparison),
-                time_left: candidate.time_left(terms),
-            })
-        };
+        let entrant = |it| self.entrant(now, terms, it, volumes, otherwise);
         let mut choices = rule::choose(&Vec::from_iter(candidates.iter().filter_map(entrant)));
         self.stop_order(&choices).bring_forward(&mut choices);
         choices
+    }
+
+    /// What a VM would take, if it has a destination.
+    pub(super) fn entrant(
+        &self,
+        now: Instant,
+        terms: &Terms,
+        candidate: &Candidate,
+        volumes: &Map<VmId, Volume>,
+        otherwise: Consent,
+    ) -> Option<Entrant> {
+        let (vm, source, (to, link)) =
+            (&candidate.one.vm, candidate.source, candidate.to.zip(candidate.link)?);
+        let (usable, volume) = (self.bandwidth.usable(link), volumes[&vm.id]);
+        let interface = usable.limited_by([self.bandwidth.interface_of(source)]);
+        let alone = usable.limited_by([
+            self.bandwidth.most_between(source, to),
+            self.bandwidth.window_rate(now, link),
+        ]);
+        let cost = |bytes, dirty_rate, reading: Duration| {
+            let at = |rate: BytesPerSec| precopy_time(bytes, rate.0, dirty_rate);
+            Cost {
+                link: at(usable),
+                host: at(interface).saturating_add(reading),
+                alone: at(alone).saturating_add(reading),
+            }
+        };
+        let (progress, disk, reading) = match candidate.is_under_way() {
+            _ if self.is_restarting(source, vm.id) => {
+                (Progress::Restarting, vm.disk.min(candidate.one.remaining), Duration::ZERO)
+            }
+            true => (Progress::Migrating, vm.disk, Duration::ZERO),
+            false => (Progress::Waiting, vm.disk, candidate.comparison),
+        };
+        Some(Entrant {
+            vm: vm.id,
+            source,
+            link,
+            priority: vm.policy.priority,
+            consent: candidate.consent.unwrap_or(otherwise),
+            progress,
+            live: cost(volume.wire, vm.rewrites(), reading.saturating_add(volume.at_least)),
+            restart: cost(disk, 0, candidate.comparison),
+            time_left: candidate.time_left(terms),
+        })
     }
 
     fn stop_order(&self, choices: &BTreeMap<VmId, Choice>) -> StopOrder {

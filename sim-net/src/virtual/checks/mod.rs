@@ -1,7 +1,7 @@
 //! What must hold, one file each, checked after every event.
 //!
 //! Safety: [`conservation`], [`excess`], [`runs_twice`], [`lost`], [`post_copy`], [`declared_dead`],
-//! [`intact`], [`reservation`],
+//! [`intact`], [`reservation`], [`switch_off`],
 //! [`evacuated`], [`reported_done`], [`cancelled`], [`replay`], [`bounded`]. Liveness, once the story is calm:
 //! [`leaves`], [`idle`], [`throughput`], [`tokens_again`], [`starves`], [`priority`], [`oversubscribed`],
 //! [`replication`], [`stuck`].
@@ -29,6 +29,7 @@ mod reservation;
 mod runs_twice;
 mod starves;
 mod stuck;
+mod switch_off;
 #[cfg(test)]
 mod testing;
 mod throughput;

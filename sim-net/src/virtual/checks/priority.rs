@@ -73,6 +73,7 @@ impl World {
 
     fn has_deadlines(&self) -> bool {
         self.scenario.evacuations.iter().any(|one| one.deadline.is_some())
+            || !self.batteries.is_empty()
             || self.scenario.hosts.iter().any(|host| host.power.is_some() && host.power_known)
     }
 

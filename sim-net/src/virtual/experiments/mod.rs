@@ -6,6 +6,7 @@
 //! Invariant: an experiment is a function of its options: the same tables every time, on however
 //! many threads. What misses its goal is shown as missed.
 
+pub(crate) mod battery;
 mod capacity;
 mod course;
 mod deadlines;
@@ -220,5 +221,12 @@ pub const ALL: &[Experiment] = &[
         seeds: 8,
         world: None,
         run: sensitivity::run,
+    },
+    Experiment {
+        name: "battery",
+        about: "hosts that share a short battery switch off as they become empty",
+        seeds: 200,
+        world: None,
+        run: battery::run,
     },
 ];

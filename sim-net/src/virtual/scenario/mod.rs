@@ -3,6 +3,7 @@
 //! The same text is what the sweep draws, what it saves of a failing run, and what `replay` and
 //! `shrink` read: a decision script is a scenario in which everything is spelled out.
 
+mod battery;
 mod defaults;
 mod fault;
 mod inventory;
@@ -14,6 +15,7 @@ mod spans;
 mod spec;
 mod trigger;
 
+pub use battery::Battery;
 pub use fault::{Fault, FaultKind};
 pub(crate) use inventory::read as read_inventory;
 pub use operator::Operator;

@@ -6,7 +6,7 @@ use lifeboat_units::Rate;
 use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, Deserializer};
 
-use super::{Operator, Protection, Restart, Scenario, Trigger};
+use super::{Battery, Operator, Protection, Restart, Scenario, Trigger};
 use crate::r#virtual::{clock, nanoseconds};
 
 /// A [`Scenario`] and the keys that it has no fields for.
@@ -37,6 +37,9 @@ pub struct Spec {
     /// VMs that may be restarted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub restart: Vec<Restart>,
+    /// UPSes that several hosts share.
+    #[serde(rename = "battery", skip_serializing_if = "Vec::is_empty")]
+    pub batteries: Vec<Battery>,
     /// Whether the daemons keep permits. Default: they keep no ownership records.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub permits: bool,
@@ -56,10 +59,11 @@ struct Extra {
     protect: Vec<Protection>,
     replication_ceiling: Option<Rate>,
     restart: Vec<Restart>,
+    battery: Vec<Battery>,
     permits: bool,
 }
 
-const EXTRA_KEYS: [&str; 8] = [
+const EXTRA_KEYS: [&str; 9] = [
     "post_copy",
     "bursty",
     "trigger",
@@ -67,6 +71,7 @@ const EXTRA_KEYS: [&str; 8] = [
     "protect",
     "replication_ceiling",
     "restart",
+    "battery",
     "permits",
 ];
 
@@ -81,6 +86,12 @@ impl Spec {
     #[must_use]
     pub fn with_permits(self) -> Self {
         Self { permits: true, ..self }
+    }
+
+    /// The same scenario, in which no host may switch off.
+    pub(crate) fn without_switching_off(mut self) -> Self {
+        self.batteries.iter_mut().for_each(|it| it.switch_off.clear());
+        self
     }
 
     /// Decodes a file without checking it. `#[serde(flatten)]` would lose error positions and accept unknown keys.
@@ -101,6 +112,7 @@ impl Spec {
             protect: extra.protect,
             replication_ceiling: extra.replication_ceiling,
             restart: extra.restart,
+            batteries: extra.battery,
             notes: Vec::new(),
         })
     }
@@ -129,6 +141,11 @@ impl Spec {
         let mut named = self.restart.iter().flat_map(|it| it.after.iter().chain([&it.vm]));
         if let Some(vm) = named.find(|name| self.scenario.vms.iter().all(|vm| vm.name != **name)) {
             return Err(("restart", format!("restart names \"{vm}\", but there is no such VM")));
+        }
+        for (index, one) in self.batteries.iter().enumerate() {
+            if let Some(why) = one.problem(&self.scenario, &self.batteries[..index]) {
+                return Err(("battery", why));
+            }
         }
         if self.replication_ceiling.is_some_and(|rate| rate.bytes_per_sec() == 0) {
             return Err(("replication_ceiling", "replication_ceiling must be above zero".into()));

@@ -2,7 +2,9 @@
 //!
 //! Unlike a scenario file, a test can wait for a state, inject any input, and inspect each daemon.
 
+mod absences;
 mod barred;
+mod battery;
 mod cancel_and_restart;
 mod checkers;
 mod cluster;

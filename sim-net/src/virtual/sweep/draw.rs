@@ -11,6 +11,7 @@ use std::time::Duration;
 use lifeboat_units::{ByteSize, Rate, Span};
 
 use super::{
+    battery::draw_batteries,
     large::{grow_sites, lose_stewards},
     operator::draw_operator,
     post_copy::draw_post_copy,
@@ -60,6 +61,7 @@ pub fn draw_spec(seed: u64) -> Spec {
     draw_protection(seed, &mut spec);
     draw_restarts(seed, &mut spec);
     draw_bursts(seed, &mut spec);
+    draw_batteries(seed, &mut spec);
     spec
 }
 

@@ -1,5 +1,6 @@
 //! Many worlds, each drawn from its seed, each with its own mix of faults.
 
+mod battery;
 mod draw;
 mod large;
 mod operator;
@@ -69,7 +70,7 @@ impl Failure {
 /// # Errors
 /// A sentence, if the scenario describes no cluster.
 pub fn run(scenario: &Scenario) -> Result<Outcome, String> {
-    Ok(outcome(World::new(scenario)?))
+    Ok(outcome(&mut World::new(scenario)?))
 }
 
 /// The same for a scenario with all its keys.
@@ -77,7 +78,11 @@ pub fn run(scenario: &Scenario) -> Result<Outcome, String> {
 /// # Errors
 /// As [`run`].
 pub fn run_spec(spec: &Spec) -> Result<Outcome, String> {
-    Ok(outcome(World::from_spec(spec)?))
+    let mut world = World::from_spec(spec)?;
+    let mut outcome = outcome(&mut world);
+    let compared = || world.check_highest_priority(spec).map(Failure::Violation);
+    outcome.failure = outcome.failure.or_else(compared);
+    Ok(outcome)
 }
 
 /// Runs a scenario with a bug planted.
@@ -89,10 +94,10 @@ pub fn run_with_bug(
     scenario: &Scenario,
     bug: lifeboat_protocol::planted::Bug,
 ) -> Result<Outcome, String> {
-    Ok(outcome(World::with_bug(scenario, bug)?))
+    Ok(outcome(&mut World::with_bug(scenario, bug)?))
 }
 
-fn outcome(mut world: World) -> Outcome {
+fn outcome(world: &mut World) -> Outcome {
     let ended = catch_unwind(AssertUnwindSafe(|| world.run()));
     let failure = match ended {
         Ok(Ended::Done | Ended::Limit) => None,

@@ -27,6 +27,7 @@ pub fn shrink_spec(spec: &Spec, runs: usize) -> Spec {
         thin(&mut best, name, &mut left, |one| &mut one.bursty);
         thin(&mut best, name, &mut left, |one| &mut one.protect);
         thin(&mut best, name, &mut left, |one| &mut one.restart);
+        thin(&mut best, name, &mut left, |one| &mut one.batteries);
         thin(&mut best, name, &mut left, |one| &mut one.scenario.vms);
         thin(&mut best, name, &mut left, |one| &mut one.scenario.evacuations);
         thin(&mut best, name, &mut left, |one| &mut one.scenario.links);

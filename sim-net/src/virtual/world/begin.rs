@@ -106,6 +106,7 @@ impl World {
             ),
             moves: Vec::new(),
             restarts: Restarts::default(),
+            batteries: Default::default(),
             replicas: Replicas::with_ceiling(
                 spec.replication_ceiling.map(|rate| BytesPerSec(rate.bytes_per_sec())),
             ),
@@ -150,6 +151,7 @@ impl World {
         }
         spec.protect.iter().for_each(|one| world.protect(one));
         spec.restart.iter().for_each(|one| world.allow_restart(one));
+        spec.batteries.iter().for_each(|one| world.add_battery(one));
         world.tell_the_story();
         Ok(world)
     }

@@ -14,6 +14,7 @@ use lifeboat_protocol::{Config, Directory, EvacuationId, Input, NodeId, VmId};
 
 use super::{
     MILLISECOND, SECOND,
+    batteries::Batteries,
     checks::{Checks, Violation, conservation::Holders},
     event::{Event, Events, Said, Story},
     host::Host,
@@ -117,6 +118,7 @@ pub struct World {
     pub(crate) moves: Vec<Move>,
     pub(crate) replicas: Replicas,
     pub(crate) restarts: Restarts,
+    pub(crate) batteries: Batteries,
     /// Whether the next step of the fluids is on its way.
     pub(crate) flows: bool,
     pub(crate) vms: BTreeMap<VmId, Tracked>,
@@ -373,6 +375,7 @@ impl World {
                 self.events.push(self.now + moves::SAMPLE, Event::Sample);
             }
             Event::Figures => {
+                self.discharge();
                 let turn = (self.now / SECOND % LOOKS_EVERY_S) as usize;
                 for host in (turn..self.hosts.len()).step_by(LOOKS_EVERY_S as usize) {
                     self.look(host);

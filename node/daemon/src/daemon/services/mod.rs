@@ -19,7 +19,7 @@ mod survival;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use lifeboat_hypervisor::{Hypervisor, preflight::Finding};
-use lifeboat_protocol::{Instant, output::Notice, restart, time::milliseconds};
+use lifeboat_protocol::{Instant, battery::Battery, output::Notice, restart, time::milliseconds};
 use tokio::{
     sync::{mpsc, watch},
     task::spawn_blocking,
@@ -73,7 +73,13 @@ impl Services {
         tasks.spawn("metrics", monitoring::serve(Arc::clone(&context)));
         tasks.spawn("readiness", monitoring::readiness::run(Arc::clone(&context)));
         tasks.spawn("crash reports", crashes::run(Arc::clone(&context)));
-        Ok(Self { context, reloads, notices, power: Power::default(), switch: Default::default() })
+        Ok(Self {
+            context,
+            reloads,
+            notices,
+            power: Power::default(),
+            switch: power::switch_off::Switch::new(config),
+        })
     }
 
     /// Applies a reloaded configuration. A service whose settings are the same is not disturbed.
@@ -116,6 +122,15 @@ impl Services {
             .map(milliseconds)
             .map(|now| before.battery_ms.filter(|it| it.abs_diff(now) <= now / 10).unwrap_or(now));
         power
+    }
+
+    /// This host's battery, once its UPS has answered.
+    pub(super) fn battery(&self) -> Option<Battery> {
+        let ups = self.context.ups.borrow();
+        let mut battery = Battery::named(ups.as_ref()?.battery_name()?);
+        battery.load_permille = ups.as_ref()?.current().and_then(|it| it.load_permille);
+        battery.may_switch_off = self.context.settings.borrow().switch_off;
+        Some(battery)
     }
 
     /// Switches this host off if its file allows that, and the time has come.

@@ -83,6 +83,7 @@ impl From<&Request> for Need {
             | R::Failover { .. }
             | R::Fence { .. }
             | R::Shutdown(_)
+            | R::Returned { .. }
             | R::RememberedPolicies { .. }
             | R::Names { .. }
             | R::Confirm { .. }

@@ -117,6 +117,9 @@ impl Components {
                 json!(recovery.failover_report(tests_agents).await)
             }
             Request::Shutdown(it) => json!(recovery.failover().note_shutdown(from, it).await),
+            Request::Returned { incarnation } => {
+                json!(recovery.failover().note_return(from, incarnation).await)
+            }
 
             Request::Claim {} | Request::Withdraw {} => json!(()),
             Request::Claims {} => json!([]),

@@ -115,6 +115,15 @@ changes! { |node, now, calls|
     NoteShutdown: fn note_shutdown(host: NodeId, shutdown: Shutdown) -> () {
         node.note_shutdown(host, shutdown)
     }
+    PromiseAbsence: fn promise_absence() -> BTreeSet<NodeId> {
+        node.promise_absence(now)
+    }
+    NoteReturn: fn note_return(host: NodeId, incarnation: lifeboat_protocol::Incarnation) -> () {
+        node.note_return(host, incarnation)
+    }
+    ReturnAcknowledged: fn return_acknowledged(host: NodeId) -> () {
+        node.return_acknowledged(host)
+    }
     Fenced: fn fenced(host: NodeId, off_at: Option<Instant>) -> () {
         node.fenced(now, host, off_at)
     }

@@ -1,6 +1,7 @@
 //! This host's part in unattended failover, apart from the recovery itself: its lease guard, the leases that it grants,
 //! the arbiter, and its fence agents.
 
+pub(crate) mod absence;
 mod agent;
 mod arbiter;
 mod fencing;
@@ -78,6 +79,7 @@ impl Driver {
         node.restore_grants(grants::stored(config));
         let shutdowns = shutdowns::stored(config);
         shutdowns.iter().for_each(|(host, it)| node.note_shutdown(*host, it.clone()));
+        node.restore_absence(absence::stored(config, node));
         node.set_lease_report(super::clock::now(), leases::stored(config)?, false);
         let setup =
             Setup { config: Arc::clone(config), failover: Arc::new(failover), former: Vec::new() };

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use lifeboat_protocol::{Node, NodeId, failover::Shutdown, output::NoticeKind};
+use lifeboat_protocol::{Incarnation, Node, NodeId, failover::Shutdown, output::NoticeKind};
 use lifeboat_store::{Format, PRIVATE};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -40,11 +40,28 @@ impl Driver {
         self.decider.note_shutdown(id, shutdown).await;
     }
 
+    /// Returns once no daemon of this boot will count on the host's absence again.
+    pub(crate) async fn note_return(&self, host: &str, incarnation: Incarnation) {
+        let id = NodeId::of(host);
+        self.decider.note_return(id, incarnation).await;
+        let mut written = lock(&self.shutdowns);
+        let mut hosts = written.clone();
+        hosts.remove(&id);
+        self.write_shutdowns(&mut written, hosts);
+    }
+
     /// Call it before anything is sent. An answer to a host that has booted ends what that host has said.
     pub(crate) fn store_shutdowns(&self, node: &Node) {
-        let (all, mut written) = (Shutdowns { hosts: node.shutdowns() }, lock(&self.shutdowns));
-        if all.hosts != *written {
-            let path = path(&self.setup().config);
+        self.write_shutdowns(&mut lock(&self.shutdowns), node.shutdowns());
+    }
+
+    fn write_shutdowns(
+        &self,
+        written: &mut BTreeMap<NodeId, Shutdown>,
+        hosts: BTreeMap<NodeId, Shutdown>,
+    ) {
+        if hosts != *written {
+            let (path, all) = (path(&self.setup().config), Shutdowns { hosts });
             if let Err(error) = lifeboat_store::write_volatile(&path, &all, PRIVATE) {
                 warn!("{error}; a restarted daemon would take a reboot for a failure");
                 // An outdated file could understate a loss of data.

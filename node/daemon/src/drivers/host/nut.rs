@@ -15,6 +15,8 @@ use crate::config::services::UpsAddress;
 /// Limit for connecting, and for one reading.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_LINE_BYTES: u64 = 1024;
+const NUMBERS: [&str; 5] =
+    ["battery.runtime", "battery.runtime.low", "battery.charge", "battery.charge.low", "ups.load"];
 
 /// Why there is no reading.
 #[derive(Debug, Error)]
@@ -45,11 +47,12 @@ pub(crate) struct NutClient {
     connection: Option<BufReader<TcpStream>>,
     /// Tried before the name, because DNS may be down in an outage.
     last_address: Option<SocketAddr>,
+    serial: Option<String>,
 }
 
 impl NutClient {
     pub(crate) fn new(ups: UpsAddress) -> Self {
-        Self { ups, connection: None, last_address: None }
+        Self { ups, connection: None, last_address: None, serial: None }
     }
 
     /// Reads the UPS once. The connection is kept for the next call.
@@ -63,7 +66,20 @@ impl NutClient {
         if matches!(reading, Ok(_) | Err(NutError::Refused(_) | NutError::Status(_))) {
             self.connection = Some(connection);
         }
-        reading
+        let (reading, serial) = reading?;
+        self.serial = serial;
+        Ok(reading)
+    }
+
+    /// What all hosts that read this UPS call it. `None` until its server has been reached. `host` is this host.
+    pub(crate) fn identity(&self, host: &str) -> Option<String> {
+        let (name, server) = (&self.ups.name, self.last_address?);
+        // Some models report only zeros or blanks.
+        let serial = self.serial.clone().filter(|it| it.contains(|c| ('1'..='9').contains(&c)));
+        Some(serial.unwrap_or_else(|| match server.ip().is_loopback() {
+            true => format!("{name}@{host}:{}", server.port()),
+            false => format!("{name}@{server}"),
+        }))
     }
 
     async fn connect(&mut self) -> Result<TcpStream, NutError> {
@@ -87,26 +103,25 @@ pub(crate) fn fuzz(bytes: &[u8]) {
     ));
 }
 
+/// Also gives the UPS's serial number.
 async fn read(
     connection: &mut BufReader<impl AsyncRead + AsyncWrite + Unpin>,
     ups: &str,
-) -> Result<Reading, NutError> {
+) -> Result<(Reading, Option<String>), NutError> {
     let status = get(connection, ups, "ups.status").await?.unwrap_or_default();
-    let mut numbers = [None; 4];
-    for (number, name) in numbers.iter_mut().zip(["runtime", "runtime.low", "charge", "charge.low"])
-    {
-        *number = get(connection, ups, &format!("battery.{name}"))
-            .await?
-            .and_then(|it| it.trim().parse::<f64>().ok());
+    let mut numbers = [None; NUMBERS.len()];
+    for (number, name) in numbers.iter_mut().zip(NUMBERS) {
+        *number = get(connection, ups, name).await?.and_then(|it| it.trim().parse::<f64>().ok());
     }
     let time = |seconds: Option<f64>| {
         Duration::try_from_secs_f64(seconds.filter(|it| *it <= f64::from(u32::MAX))?).ok()
     };
     let part =
         |percent: Option<f64>| percent.filter(|it| (0.0..=100.0).contains(it)).map(|it| it / 100.0);
-    let [runtime, low_runtime, charge, low_charge] = numbers;
+    let [runtime, low_runtime, charge, low_charge, load] = numbers;
     let (runtime, charge) = (time(runtime), part(charge));
-    Ok(Reading {
+    let reading = Reading {
+        load_permille: load.filter(|it| (0.5..=200.0).contains(it)).map(|it| (it * 10.0) as u16),
         is_low: status.split(' ').any(|flag| ["LB", "FSD"].contains(&flag)),
         is_contradictory: is_contradictory(&status),
         on_battery: is_on_battery(&status).ok_or(NutError::Status(status))?,
@@ -114,7 +129,8 @@ async fn read(
         runtime,
         charge,
         low_charge: part(low_charge),
-    })
+    };
+    Ok((reading, get(connection, ups, "device.serial").await?))
 }
 
 /// `charges`: the present one, and the one that counts as low.
@@ -180,6 +196,19 @@ fn is_contradictory(status: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hosts_share_a_ups_with_the_same_serial_number_or_server() {
+        let identity = |host: &str, server: &str, serial: &str| {
+            let ups = UpsAddress { name: "rack".into(), host: host.into(), port: 3493 };
+            let (last_address, serial) = (server.parse().ok(), Some(serial.to_owned()));
+            NutClient { last_address, serial, ..NutClient::new(ups) }.identity(host).unwrap()
+        };
+        let (remote, local) = ("10.0.0.5:3493", "127.0.0.1:3493");
+        assert_eq!(identity("a1", local, "3B17"), identity("a2", remote, "3B17"));
+        assert_eq!(identity("a1", remote, "000"), identity("a2", remote, ""));
+        assert_ne!(identity("a1", local, "000"), identity("a2", local, "000"));
+    }
 
     #[test]
     fn mains_contradicts_a_battery_that_is_in_use_or_runs_out() {

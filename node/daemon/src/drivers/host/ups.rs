@@ -35,6 +35,8 @@ pub(crate) struct Reading {
     pub(crate) low_charge: Option<f64>,
     /// Whether it reports both mains and battery.
     pub(crate) is_contradictory: bool,
+    /// In thousandths of its rating.
+    pub(crate) load_permille: Option<u16>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -48,6 +50,8 @@ pub(crate) struct Ups {
     losses: VecDeque<Instant>,
     /// On battery: when the charge last fell, and to what. The first step is left out, since it drops with the voltage.
     falls: VecDeque<(Instant, f64)>,
+    /// The same on all hosts that read the same UPSes.
+    battery_name: Option<String>,
 }
 
 impl Ups {
@@ -72,6 +76,14 @@ impl Ups {
                 ..(*failed.get(spare).unwrap_or(&ups)).clone()
             },
         )
+    }
+
+    pub(crate) fn battery_name(&self) -> Option<&str> {
+        self.battery_name.as_deref()
+    }
+
+    pub(crate) fn set_battery_name(&mut self, name: Option<String>) {
+        self.battery_name = name;
     }
 
     pub(crate) fn record(&mut self, now: Instant, reading: Reading) {

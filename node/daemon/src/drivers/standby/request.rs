@@ -199,6 +199,10 @@ pub(crate) enum Request {
     },
     /// To every host, and again after each change: the sender shuts down.
     Shutdown(lifeboat_protocol::failover::Shutdown),
+    /// To each host that has got its promise: the sender had switched off, and is back with this daemon.
+    Returned {
+        incarnation: lifeboat_protocol::Incarnation,
+    },
 }
 
 /// Each stands for a call of [`lifeboat_hypervisor::points::Points`].

@@ -8,14 +8,14 @@
 //! - *one correction*: a message in any other version is answered with a bare header, and that answer is final;
 //! - *opaque to relays*: only the recipient reads the header, so a relay needs no version in common with either end.
 //!
-//! To change any message, including replication batches, raise [`wire::VERSION`] and append a
+//! To change any message, including replication batches, raise [`wire::NEWEST`] and append a
 //! [`Step`] to [`Supported::CURRENT`]. Steps older than the previous release may be removed.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-use lifeboat_protocol::wire;
+use lifeboat_protocol::{to_version_15, wire};
 
 pub(super) const HEADER_BYTES: usize = 4;
 /// The header's layout never changes. Its tag differs from the first byte of every message without a header.
@@ -51,7 +51,8 @@ pub(super) struct Supported {
 }
 
 impl Supported {
-    pub(super) const CURRENT: Self = Self { newest: wire::VERSION, steps: &[] };
+    pub(super) const CURRENT: Self =
+        Self { newest: wire::NEWEST, steps: &[Step { up: Some, down: to_version_15 }] };
 
     pub(super) const fn oldest(self) -> u8 {
         self.newest - self.steps.len() as u8

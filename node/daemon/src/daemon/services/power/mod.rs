@@ -3,7 +3,7 @@
 pub(super) mod rule;
 pub(super) mod switch_off;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use lifeboat_hypervisor::retries;
@@ -69,7 +69,10 @@ async fn poll(context: &Context, Supplies { all: addresses, needed }: Supplies) 
                 Err(_) => ups.record_failure(),
             }
         }
-        let (deciding, ups) = Ups::deciding(&all, needed, now);
+        let (deciding, mut ups) = Ups::deciding(&all, needed, now);
+        let names: Option<BTreeSet<String>> =
+            clients.iter().map(|it| it.identity(&context.host)).collect();
+        ups.set_battery_name(names.map(|it| Vec::from_iter(it).join(" ")));
         context.ups.send_replace(Some(ups.clone()));
         let rule = context.settings.borrow().rule.clone();
         trigger.check_terms(rule.as_ref()).await;

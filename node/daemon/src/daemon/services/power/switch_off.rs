@@ -7,9 +7,14 @@ use lifeboat_protocol::{
     output::NoticeKind,
     switch_off::{Obstacle, Outage, SwitchOff},
 };
+use rustix::process::{Signal, getpid, kill_process};
 
 use super::super::context::{Context, Topic};
-use crate::{drivers::systemd, problem};
+use crate::{
+    config::{Config, HypervisorKind},
+    drivers::systemd,
+    problem,
+};
 
 /// Without `evacuate_after`, a shorter outage is a flicker.
 const FLICKER: Duration = Duration::from_secs(60);
@@ -17,12 +22,19 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(in crate::daemon::services) struct Switch {
+    /// A host with the emulated hypervisor is only this process.
+    is_emulated: bool,
     decision: SwitchOff,
     reported: Option<Obstacle>,
     ordered_at: Option<Instant>,
 }
 
 impl Switch {
+    pub(in crate::daemon::services) fn new(config: &Config) -> Self {
+        let is_emulated = matches!(config.hypervisor, HypervisorKind::Embedded { .. });
+        Self { is_emulated, ..Self::default() }
+    }
+
     pub(in crate::daemon::services) fn review(
         &mut self,
         context: &Arc<Context>,
@@ -35,7 +47,8 @@ impl Switch {
         };
         let lasted = context.ups.borrow().as_ref().and_then(|ups| ups.confirmed_outage(now));
         let Some(lasted) = lasted.filter(|_| is_allowed) else {
-            if std::mem::take(self).ordered_at.is_some() {
+            (self.decision, self.reported) = Default::default();
+            if self.ordered_at.take().is_some() {
                 context.clear(Topic::SwitchOff);
             }
             return;
@@ -50,7 +63,11 @@ impl Switch {
                     let text = format!("{host} is empty, and switches off to save the battery");
                     context.event(NoticeKind::Member, text);
                 }
-                tokio::spawn(power_off(Arc::clone(context)));
+                match self.is_emulated {
+                    // A process may always signal itself.
+                    true => _ = kill_process(getpid(), Signal::TERM),
+                    false => _ = tokio::spawn(power_off(Arc::clone(context))),
+                }
             }
             Err(why) if why.is_noteworthy() && self.reported.as_ref() != Some(&why) => {
                 context.event(NoticeKind::Member, format!("{host} stays on, because {why}"));

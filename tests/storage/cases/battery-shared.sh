@@ -1,0 +1,70 @@
+#!/bin/bash
+# Three hosts share a UPS whose runtime follows the hosts that are on. It is too short for their VMs, unless empty hosts
+# switch off.
+#   SWITCH_OFF   true or false (default: one site with each)
+. "$(dirname "$0")/../lib/case.sh"
+. "$(dirname "$0")/../lib/systemd.sh"
+if [[ -z ${SWITCH_OFF:-} ]]; then
+    for setting in false true; do SWITCH_OFF=$setting bash "$0"; done
+    exit
+fi
+RUNTIME=100 SOURCES=(a2 a3 a4) vms=()
+lab_up A=a1,a2,a3,a4 B=b1
+use_systemd
+load_hooks
+for host in "${SOURCES[@]}"; do
+    for mib in 3 9 24; do
+        vms+=("$host-$mib")
+        MIB_OF_DATA=$mib tiny_vm "$host" "$host-$mib"
+    done
+done
+lab wan set --rate 8mbit
+join_cluster
+start_ups
+use_ups 1s
+for host in "${SOURCES[@]}"; do
+    echo "switch_off = $SWITCH_OFF" >>"$(config "$host")"
+    sync_config "$host"
+    lab kill "$host" lifeboat HUP
+done
+lifeboat_at a2 doctor --measure >/dev/null || true
+
+echo '== plan and doctor give the gain'
+ups OL $RUNTIME 80
+gives_gain() { lifeboat_at b1 "$@" --from A --to B >"$WORK/said" || true; grep 'VMs would leave live on battery' "$WORK/said"; }
+eventually gives_gain plan
+gives_gain doctor
+
+# The three sources draw a quarter of the load each. Times are in milliseconds.
+echo '== the power fails'
+charge=$((RUNTIME * 1000)) last=$(date +%s%3N) began=$SECONDS
+declare -A stopping=()
+while ((charge > 0)); do
+    quarters=1
+    for host in "${SOURCES[@]}"; do
+        has_power "$host" || continue
+        quarters=$((quarters + 1))
+        if [[ -z ${stopping[$host]:-} && -e $(host_path "$host" /run/poweroff) ]]; then
+            echo "$host switches off after $((SECONDS - began)) s"
+            shut_down "$host" poweroff &
+            stopping[$host]=$!
+        fi
+    done
+    ((quarters > 1)) || break
+    now=$(date +%s%3N)
+    charge=$((charge - (now - last) * quarters / 4)) last=$now
+    ups OB $((charge > 0 ? charge * 4 / quarters / 1000 : 0)) $((20 * quarters))
+    sleep 0.5
+done
+arrived=$(virsh_at b1 list --state-running --name | grep -c .)
+echo "$arrived of ${#vms[@]} VMs have left after $((SECONDS - began)) s"
+for job in "${stopping[@]}"; do wait "$job"; done
+lifeboat_at b1 report || true
+
+if [[ $SWITCH_OFF == true ]]; then
+    expect_equal 'the VMs that have left' "$arrived" ${#vms[@]}
+    says b1 report "(.battery | map(.at_ms + .runtime_ms) | max) > $RUNTIME * 1200 and .battery[0].hosts_on == 4"
+else
+    ((arrived < ${#vms[@]})) || fail 'the battery is long enough without the setting'
+    expect_equal 'the hosts that have switched off' ${#stopping[@]} 0
+fi
