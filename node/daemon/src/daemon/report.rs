@@ -124,6 +124,7 @@ impl<'a> Reporter<'a> {
         let arrived: Vec<Arrived> =
             self.node.outcomes_view(view.id).into_iter().map(arrived).collect();
         let sources = self.sources(&view);
+        let battery = super::outage::battery_history(self.node, view.id);
         let recoveries = self.node.recovered_in(view.id);
         let mut vms = self.node.vms_view(now);
         vms.retain(|one| !recoveries.iter().any(|recovery| is_replaced(one, recovery)));
@@ -208,7 +209,7 @@ impl<'a> Reporter<'a> {
             services: Vec::new(),
             failed_restarts: Vec::new(),
             at_risk: None,
-            battery: super::outage::battery_history(self.node, id),
+            battery,
             restore: None,
         })
     }

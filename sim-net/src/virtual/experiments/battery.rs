@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-const RUNTIME_S: f64 = 900.0;
+const RUNTIME_S: f64 = 450.0;
 /// How many times the runtime the evacuation needs, and the part of the VMs that should leave.
 const GOALS: [(f64, f64); 2] = [(1.5, 0.99), (2.0, 0.87)];
 /// The sites that also run without the setting: one in so many.

@@ -31,7 +31,7 @@ pub(in crate::daemon::services) struct Switch {
 
 impl Switch {
     pub(in crate::daemon::services) fn new(config: &Config) -> Self {
-        let is_emulated = matches!(config.hypervisor, HypervisorKind::Embedded { .. });
+        let is_emulated = matches!(config.hypervisor.kind, HypervisorKind::Embedded { .. });
         Self { is_emulated, ..Self::default() }
     }
 
