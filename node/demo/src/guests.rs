@@ -70,6 +70,13 @@ pub(super) fn guests(options: &DemoOptions) -> Vec<(String, Definition)> {
         .collect()
 }
 
+/// The same VMs with one priority, so that any host may be emptied first.
+pub(super) fn equal_guests(options: &DemoOptions) -> Vec<(String, Definition)> {
+    let mut guests = guests(options);
+    guests.iter_mut().for_each(|(_, guest)| guest.policy = json!({}));
+    guests
+}
+
 /// The same VMs with an eighth of the memory, for a demo that migrates nothing.
 pub(super) fn small_guests(options: &DemoOptions) -> Vec<(String, Definition)> {
     let mut guests = guests(options);

@@ -135,8 +135,11 @@ impl Demo {
     pub async fn run(self) -> anyhow::Result<bool> {
         let Self { options, outputs, mut place, battery, shows_failover, switches_off, viewer } =
             self;
-        let guests =
-            if shows_failover { guests::small_guests(&options) } else { guests::guests(&options) };
+        let guests = match (shows_failover, switches_off) {
+            (true, _) => guests::small_guests(&options),
+            (_, true) => guests::equal_guests(&options),
+            _ => guests::guests(&options),
+        };
         let mut system = sysinfo::System::new();
         system.refresh_memory();
         guests::fit(&options, &guests, system.available_memory())?;

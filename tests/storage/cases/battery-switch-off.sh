@@ -2,15 +2,15 @@
 # On battery, an evacuated host asks systemd to switch it off, if its own file allows that and nothing depends on it.
 . "$(dirname "$0")/../lib/case.sh"
 . "$(dirname "$0")/../lib/systemd.sh"
-lab_up A=a1,a2 B=b1,b2
+lab_up A=a1,a2 B=b1 C=c1
 use_systemd
 load_hooks
 tiny_vm a1 pinned
 local_vm a2 db
-tiny_vm b2 web
+tiny_vm c1 web
 join_cluster
 protect_once a2 b1 db
-protect_once b2 b1 web
+protect_once c1 b1 web
 lifeboat policy pinned --migrate never
 start_ups
 use_ups 5s 'switch_off = true'
@@ -41,9 +41,9 @@ echo '== it raises no alarm'
 says b1 status '[.problems[] | select(.code != "on-battery")] == []'
 
 echo '== a recovery needs no confirmation for it'
-blackout b2
-eventually can_recover b1 b2
-recover_at b1 --from b2
+blackout c1
+eventually can_recover b1 c1
+recover_at b1 --from c1
 expect_state b1 web running
 
 echo '== a refusal by systemd is reported'
@@ -64,8 +64,8 @@ eventually says b1 vms 'any(.[]; .name == "db" and (.reasons | tostring | test("
 echo '== after its boot, it takes no VM while a lost host may count on its being off'
 boot_host a2
 eventually says b1 status '.powered_off == []'
-eventually says a2 status '.return_awaits == ["b2"]'
+eventually says a2 status '.return_awaits == ["c1"]'
 expect_state b1 db running
-eventually lifeboat_at a2 cancel --declare-dead b2 --yes
+eventually lifeboat_at a2 cancel --declare-dead c1 --yes
 eventually expect_state a2 db running
 eventually test ! -e "$(host_path a2 /var/lib/lifeboat/absence.json)"

@@ -23,6 +23,8 @@ pub(super) struct Facts {
     unreachable: BTreeSet<String>,
     /// The reachable hosts whose VMs are unknown.
     unready: BTreeSet<String>,
+    /// The unreachable hosts that have switched off, and need no confirmation.
+    absent: BTreeSet<String>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -51,6 +53,7 @@ impl Facts {
             } else if !host.vms_told || !host.host.is_some_and(|it| it.hypervisor_up) {
                 facts.unready.insert(host.name.clone());
             }
+            facts.absent.extend(node.is_absent(now, host.id).then(|| host.name.clone()));
             facts.members.insert(host.name);
         }
         facts
@@ -105,8 +108,9 @@ impl Facts {
             ));
         }
         let stops = step.replaces && entry.stage < Stage::Stopped;
-        let is_excused =
-            |host: &&String| confirmed.lost.contains(*host) || confirmed.without.contains(*host);
+        let is_excused = |host: &&String| {
+            [&confirmed.lost, &confirmed.without, &self.absent].iter().any(|it| it.contains(*host))
+        };
         let mut needed = [target]
             .into_iter()
             .chain(stops.then_some(source))
