@@ -272,6 +272,8 @@ catalogue! {
     ProcessCrashed = "process-crashed",
     /// A replication round has needed a libvirt job for so long that other work on the VM may have failed.
     ReplicationJobLong = "replication-job-long",
+    /// A host has switched off to save a battery, and does not accept VMs yet.
+    HostSwitchedOff = "host-switched-off",
 }
 
 impl Code {

@@ -94,6 +94,9 @@ pub struct WayBack {
     /// One text for each volume that may have data which its VM lacks.
     #[serde(default)]
     pub overwritten: Vec<String>,
+    /// The original hosts that have switched off. Their VMs wait for them, and were not checked.
+    #[serde(default)]
+    pub switched_off: Vec<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -29,7 +29,7 @@ Examples:
 
 Cancels the evacuation, so that its sources accept VMs again, and migrates back exactly the VMs that it moved, \
 or that were recovered instead. Without an ID, all other recovered VMs return too. \
-Each goes to its original host, or else to another host of that site; one that had a manager or volumes there goes only to its original host. The restore is a partial evacuation with an \
+Each goes to its original host, or else to another host of that site; one that had a manager or volumes there goes only to its original host. A VM waits for a host that has switched itself off. The restore is a partial evacuation with an \
 ID of its own, for `status`, `report` and `cancel`.
 
 Exit status:
@@ -160,6 +160,10 @@ fn render(plan: &Restore, checked: &WayBack) -> String {
         count if checked.obstacles.is_empty() => format!("{}{of} will return.", vms(count)),
         count => format!("{}{of} should return, but see the problems above. If an original host cannot take a VM, another host of its site does, unless the VM had a manager or volumes there.", vms(count)),
     });
+    if !checked.switched_off.is_empty() {
+        let hosts = checked.switched_off.join(", ");
+        lines.push(format!("Switch these hosts on, since their VMs wait for them: {hosts}."));
+    }
     if !checked.restarted.is_empty() {
         lines.push(format!("Restarted, as their policies say: {}.", checked.restarted.join(", ")));
     }

@@ -369,7 +369,7 @@ impl Tracker {
         let uncertain = one.vms_unknown > 0;
         let nothing_waits = report.waiting.is_empty() || kept || uncertain;
         let at_rest = done || nobody_knows || (one.vms_left == 0 && nothing_waits);
-        if !at_rest && !self.only_fails(report) {
+        if !at_rest && !self.only_fails(report) || report.waiting.iter().any(awaits_its_host) {
             self.at_rest_since = None;
             return Verdict::GoesOn;
         }
@@ -505,6 +505,12 @@ fn is_open(gone: &GoneInfo) -> bool {
 fn nobody_knows(one: &EvacuationInfo) -> bool {
     let is_dark = |host| one.silent.contains(host) || one.distant.contains(host);
     !one.sources.is_empty() && one.sources.iter().all(is_dark)
+}
+
+/// Whether only hosts that have switched off keep a VM from leaving.
+fn awaits_its_host(vm: &VmInfo) -> bool {
+    let is_off = |reason: &String| compat::problem(reason).code == Code::HostSwitchedOff;
+    vm.heard && !vm.reasons.is_empty() && vm.reasons.iter().all(is_off)
 }
 
 /// Whether it is a definition of a VM that runs elsewhere: nothing of it has to leave.

@@ -77,7 +77,7 @@ fn a_heartbeat_has_the_same_effect_as_a_public_type() {
 #[test]
 fn the_wire_version_is_that_of_the_newest_daemon() {
     let (mut node, b1) = (start("a1", &[]), NodeId::of("b1"));
-    assert_eq!((node.wire_version(NodeId::of("a1")), node.wire_version(b1)), (Some(15), None));
+    assert_eq!((node.wire_version(NodeId::of("a1")), node.wire_version(b1)), (Some(16), None));
     for (what, from, bytes, expect) in [
         ("an old host, through a relay", "b2", status(1, 14), 14),
         ("upgraded", "b1", heartbeat(3, 15), 15),
@@ -92,6 +92,23 @@ fn the_wire_version_is_that_of_the_newest_daemon() {
 }
 
 #[test]
+fn a_peer_of_version_15_gets_a_status_without_its_battery() {
+    let batches = |battery| {
+        let mut sender = start("b1", &[]);
+        sender.set_battery(NOW, battery);
+        sender.handle(NOW, Input::Wake);
+        let sent = core::iter::from_fn(|| sender.poll_output()).filter_map(|it| match it {
+            Output::Send { bytes, .. } => Some(bytes),
+            _ => None,
+        });
+        Vec::from_iter(sent)
+    };
+    let (with, without) = (batches(Some(crate::battery::Battery::named("rack"))), batches(None));
+    assert_ne!(with, without);
+    assert_eq!(Vec::from_iter(with.into_iter().filter_map(crate::to_version_15)), without);
+}
+
+#[test]
 fn a_node_states_its_version_through_the_released_types() {
     let (mut sender, mut node, from) = (start("b1", &[]), start("a1", &[]), NodeId::of("b1"));
     sender.handle(NOW, Input::Wake);
@@ -102,7 +119,7 @@ fn a_node_states_its_version_through_the_released_types() {
             node.handle(NOW, Input::Heard { from, heartbeat: message.heartbeat.into() });
         }
     }
-    assert_eq!(node.wire_version(from), Some(15));
+    assert_eq!(node.wire_version(from), Some(16));
 }
 
 #[test]

@@ -178,6 +178,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
     pub(crate) fn why_not_accepting(&self, node: NodeId, host: &HostReport) -> String {
         match self.why_drained(node) {
             Some(why) => Blocker::DrainedBy { why: &why }.text(),
+            None if self.requests.is_switched_off(node) => Blocker::SwitchedOff.text(),
             None if !host.hypervisor_up => Blocker::HypervisorDown.text(),
             None => match host.hindrance {
                 Some(it) => {

@@ -30,7 +30,9 @@ texts! {
     LocationInDoubt [VmInDoubt] => "its location is in doubt; run `lifeboat status`",
     AlsoListed { host: &'a str } [VmInDoubt] => "it is also on {host}; run `lifeboat vms`",
     Unreachable [HostUnreachable] => "unreachable; run `lifeboat doctor` there",
-    SwitchedOff [HostUnreachable] => "it has switched off to save the battery; switch it on",
+    SwitchedOff [HostSwitchedOff] =>
+        "it has switched off to save the battery; switch it on, or if it is on, run `lifeboat \
+         status` there",
     PartFailed { part: &'a str, wrong: &'a str } => "its {part} {wrong}",
     WouldBeDrained [HostDrained] => "this evacuation would drain it too; change --from or --to",
     UuidTaken [UuidTaken] =>

@@ -55,17 +55,22 @@ expect_state b1 pinned running
 echo '== restore waits for it, although a1 could take its VM'
 ups OL
 eventually says b1 status '.power.a1.on_battery == false'
-for id in $(lifeboat_at b1 status --json | jq -r '[.evacuations[] | select(.state != "cancelled").id] | reverse[]'); do
-    lifeboat_at b1 restore "$id" --yes --detach
-done
-eventually expect_state a1 pinned running
-eventually says b1 vms 'any(.[]; .name == "db" and (.reasons | tostring | test("switched off")))'
+lifeboat_at b1 restore --yes
+expect_state a1 pinned running
+first=$(lifeboat_at b1 status --all --json | jq -r '.evacuations[] | select(.from == ["a2"]).id')
+lifeboat_at b1 restore "$first" --yes >"$WORK/restore" &
+restore=$!
+eventually grep 'db.*host-switched-off' "$WORK/restore"
+grep 'Switch these hosts on.*: a2' "$WORK/restore"
+# Longer than the command waits for any other blocked VM.
+sleep 12
 
 echo '== after its boot, it takes no VM while a lost host may count on its being off'
 boot_host a2
 eventually says b1 status '.powered_off == []'
 eventually says a2 status '.return_awaits == ["c1"]'
 expect_state b1 db running
-eventually lifeboat_at a2 cancel --declare-dead c1 --yes
-eventually expect_state a2 db running
+PATIENCE=30 eventually lifeboat_at a2 cancel --declare-dead c1 --whole-site --yes
+wait $restore
+expect_state a2 db running
 eventually test ! -e "$(host_path a2 /var/lib/lifeboat/absence.json)"

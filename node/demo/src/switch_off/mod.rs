@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Unless the user chooses a runtime, sending every byte takes so many times as long.
-const SHORTFALL: f64 = 1.15;
+const SHORTFALL: f64 = 1.12;
 const STEP: Duration = Duration::from_millis(250);
 
 /// Whether every VM runs at site b afterwards. `runtime` is that with all hosts on.

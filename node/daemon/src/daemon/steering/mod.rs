@@ -10,7 +10,9 @@ mod stale_definitions;
 mod unconcluded;
 pub(super) mod way_back;
 
-use lifeboat_protocol::message::VmState;
+use std::collections::BTreeSet;
+
+use lifeboat_protocol::{NodeId, message::VmState};
 
 use super::{
     answer::Handler,
@@ -19,7 +21,7 @@ use super::{
 use crate::{
     api::{
         answer::Refusal,
-        steering::{Returning, SteeringRequest},
+        steering::{Returning, SteeringRequest, WayBack},
     },
     drivers::clock,
 };
@@ -54,7 +56,12 @@ impl Handler<'_> {
         for one in listed.iter().filter(|it| it.vm.state == VmState::Moving) {
             vms.retain(|vm| vm.id != one.vm.vm.id.to_string());
         }
+        let is_off = |vm: &mut Returning| self.node.is_absent(clock::now(), NodeId::of(&vm.to));
+        let off = BTreeSet::from_iter(vms.extract_if(.., is_off).map(|vm| vm.to));
         let (client, has_preflight) = (self.checks.client(), self.hypervisor.has_preflight());
-        later(async move { Ok(way_back::check(&client, &vms, has_preflight).await) })
+        later(async move {
+            let checked = way_back::check(&client, &vms, has_preflight).await;
+            Ok(WayBack { switched_off: off.into_iter().collect(), ..checked })
+        })
     }
 }

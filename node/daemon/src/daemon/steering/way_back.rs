@@ -61,6 +61,7 @@ pub(super) async fn check(client: &Client, vms: &[Returning], has_preflight: boo
         obstacles: problems.collect(),
         restarted: restarts.into_iter().flatten().collect(),
         overwritten: overwritten.concat(),
+        switched_off: Vec::new(),
     }
 }
 
