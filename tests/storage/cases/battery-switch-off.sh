@@ -55,10 +55,12 @@ expect_state b1 pinned running
 echo '== restore waits for it, although a1 could take its VM'
 ups OL
 eventually says b1 status '.power.a1.on_battery == false'
-lifeboat_at b1 restore --yes
+evacuation_from() { # SITE|HOST
+    { lifeboat_at b1 status --all --json || true; } | jq -r --arg from "$1" '.evacuations[] | select(.from == [$from]).id'
+}
+lifeboat_at b1 restore "$(evacuation_from A)" --yes
 expect_state a1 pinned running
-first=$(lifeboat_at b1 status --all --json | jq -r '.evacuations[] | select(.from == ["a2"]).id')
-lifeboat_at b1 restore "$first" --yes >"$WORK/restore" &
+lifeboat_at b1 restore "$(evacuation_from a2)" --yes >"$WORK/restore" &
 restore=$!
 eventually grep 'db.*host-switched-off' "$WORK/restore"
 grep 'Switch these hosts on.*: a2' "$WORK/restore"
