@@ -8,17 +8,17 @@ if [[ -z ${SWITCH_OFF:-} ]]; then
     for setting in false true; do SWITCH_OFF=$setting bash "$0"; done
     exit
 fi
-RUNTIME=100 SOURCES=(a2 a3 a4) vms=()
+RUNTIME=105 SOURCES=(a2 a3 a4) vms=()
 lab_up A=a1,a2,a3,a4 B=b1
 use_systemd
 load_hooks
 for host in "${SOURCES[@]}"; do
-    for mib in 3 9 24; do
+    for mib in 15 45 120; do
         vms+=("$host-$mib")
         MIB_OF_DATA=$mib tiny_vm "$host" "$host-$mib"
     done
 done
-lab wan set --rate 8mbit
+lab wan set --rate 40mbit
 join_cluster
 start_ups
 use_ups 1s
@@ -31,8 +31,12 @@ lifeboat_at a2 doctor --measure >/dev/null || true
 
 echo '== plan and doctor give the gain'
 ups OL $RUNTIME 80
-gives_gain() { lifeboat_at b1 "$@" --from A --to B >"$WORK/said" || true; grep 'VMs would leave live on battery' "$WORK/said"; }
-eventually gives_gain plan
+gives_gain() { # COMMAND
+    attempt lifeboat_at b1 "$1" --from A --to B
+    grep 'VMs would leave live on battery' "$WORK/polled" || fail "$1 gives no gain: $(<"$WORK/polled")"
+}
+eventually says b1 status "all(.power[]; .battery_ms == $RUNTIME * 1000)"
+gives_gain plan
 gives_gain doctor
 
 # The three sources draw a quarter of the load each. Times are in milliseconds.
