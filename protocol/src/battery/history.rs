@@ -35,6 +35,11 @@ impl History {
     /// The points grow further apart over time. The latest is always kept.
     pub(crate) fn add(&mut self, point: Point) {
         let interval = SHORTEST_INTERVAL.saturating_mul(2_u32.saturating_pow(self.halvings));
+        // The hosts notice an outage at different times.
+        let is_early = |first: &Point| point.at.saturating_sub(first.at) < SHORTEST_INTERVAL;
+        if self.points.first().is_some_and(|it| is_early(it) && it.hosts_on < point.hosts_on) {
+            self.points.clear();
+        }
         if let [.., kept, last] = self.points[..]
             && last.at.saturating_sub(kept.at) < interval
         {

@@ -5,7 +5,10 @@
 //! - no VM passes one of the evacuation's highest priority, unless it has that priority too and they are not all in time;
 //! - a VM passes a higher priority only if that stays in time with a quarter to spare, without any gain.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
 use core::{cmp::Reverse, time::Duration};
 
 use crate::{
@@ -132,10 +135,15 @@ impl Site {
         let mut best = self.follow(&usual, Expecting::Gains);
         let (mut hosts, mut passes, mut most) = (Vec::new(), 0, self.by_priority(&best));
         let today = self.follow(&usual, Expecting::NoGain);
-        let levels = if best.count() < self.jobs.len() { self.levels(&today) } else { Vec::new() };
-        for level in levels {
+        let short = self.short_of_battery(&best);
+        let helps = |index: usize| {
+            let source = &self.sources[index];
+            let late = source.battery.and_then(|it| short.get(&it));
+            late.is_some_and(|all| all.iter().any(|it| *it != index)) && may_go_first(source.host)
+        };
+        for level in self.levels(&today).into_iter().filter(|_| !short.is_empty()) {
             let mut lightest = self.lightest(level);
-            lightest.retain(|it| may_go_first(self.sources[*it].host));
+            lightest.retain(|it| helps(*it));
             let step = lightest.len().div_ceil(TRIES);
             for count in (1..=lightest.len()).filter(|it| *it < step.min(4) || it % step == 0) {
                 let order = self.hosts_first(&usual, &lightest[..count], level);
@@ -159,6 +167,20 @@ impl Site {
             }
         }
         Choice { hosts, passes, in_time: best.count(), ends: best.ends }
+    }
+
+    /// For each battery, the sources with a VM that is late because of it.
+    fn short_of_battery(&self, course: &Course) -> BTreeMap<usize, BTreeSet<usize>> {
+        let mut short = BTreeMap::<usize, BTreeSet<usize>>::new();
+        for (job, _) in self.jobs.iter().zip(&course.is_in_time).filter(|(_, it)| !**it) {
+            let Source { battery, deadline, .. } = self.sources[job.source];
+            if let Some(battery) =
+                battery.filter(|it| deadline.is_none_or(|at| at > course.ends[*it]))
+            {
+                short.entry(battery).or_default().insert(job.source);
+            }
+        }
+        short
     }
 
     fn usual_order(&self) -> Vec<usize> {
@@ -343,7 +365,7 @@ mod tests {
     #[test]
     fn a_lower_priority_passes_only_what_has_time_to_spare() {
         let first = |top: u8, higher_s: u64| {
-            let others = [(50, higher_s), (10, 50), (10, 1050 - 50 - higher_s - 300)];
+            let others = [(50, higher_s), (10, 50), (10, 800 - higher_s)];
             let site = Site { top, ..site(1000, &[&[(10, 300)], &others]) };
             let choice = site.choose(|host| host == NodeId(0));
             choice.hosts.first().map(|_| choice.passes)

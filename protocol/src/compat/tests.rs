@@ -94,18 +94,28 @@ fn the_wire_version_is_that_of_the_newest_daemon() {
 #[test]
 fn a_peer_of_version_15_gets_a_status_without_its_battery() {
     let batches = |battery| {
-        let mut sender = start("b1", &[]);
-        sender.set_battery(NOW, battery);
-        sender.handle(NOW, Input::Wake);
-        let sent = core::iter::from_fn(|| sender.poll_output()).filter_map(|it| match it {
-            Output::Send { bytes, .. } => Some(bytes),
-            _ => None,
-        });
-        Vec::from_iter(sent)
+        let (names, mut sent) = (["b1", "a1"], Vec::new());
+        let mut nodes = names.map(|name| start(name, &[]));
+        nodes[0].set_battery(NOW, battery);
+        for step in 0..40 {
+            let (from, now) =
+                (step % 2, NOW + core::time::Duration::from_millis(100 * step as u64));
+            nodes[from].handle(now, Input::Wake);
+            while let Some(output) = nodes[from].poll_output() {
+                if let Output::Send { to, bytes } = output
+                    && to == NodeId::of(names[1 - from])
+                {
+                    sent.push(bytes.clone());
+                    let from_id = NodeId::of(names[from]);
+                    nodes[1 - from].handle(now, Input::Received { from: from_id, bytes });
+                }
+            }
+        }
+        sent
     };
     let (with, without) = (batches(Some(crate::battery::Battery::named("rack"))), batches(None));
-    assert_ne!(with, without);
-    assert_eq!(Vec::from_iter(with.into_iter().filter_map(crate::to_version_15)), without);
+    assert!(with != without);
+    assert!(with.into_iter().filter_map(crate::to_version_15).eq(without));
 }
 
 #[test]

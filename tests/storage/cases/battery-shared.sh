@@ -8,7 +8,7 @@ if [[ -z ${SWITCH_OFF:-} ]]; then
     for setting in false true; do SWITCH_OFF=$setting bash "$0"; done
     exit
 fi
-RUNTIME=105 SOURCES=(a2 a3 a4) vms=()
+RUNTIME=115 SOURCES=(a2 a3 a4) vms=()
 lab_up A=a1,a2,a3,a4 B=b1
 use_systemd
 load_hooks
@@ -39,7 +39,9 @@ eventually says b1 status "all(.power[]; .battery_ms == $RUNTIME * 1000)"
 gives_gain plan
 gives_gain doctor
 
-# The three sources draw a quarter of the load each. Times are in milliseconds.
+# The three sources draw a quarter of the load each. By Peukert's law, so many quarters drain these thousandths of the
+# full rate. The charge is in milliseconds at that rate.
+drain=(0 189 435 708 1000)
 echo '== the power fails'
 charge=$((RUNTIME * 1000)) last=$(date +%s%3N) began=$SECONDS
 declare -A stopping=()
@@ -56,8 +58,8 @@ while ((charge > 0)); do
     done
     ((quarters > 1)) || break
     now=$(date +%s%3N)
-    charge=$((charge - (now - last) * quarters / 4)) last=$now
-    ups OB $((charge > 0 ? charge * 4 / quarters / 1000 : 0)) $((20 * quarters))
+    charge=$((charge - (now - last) * drain[quarters] / 1000)) last=$now
+    ups OB $((charge > 0 ? charge / drain[quarters] : 0)) $((20 * quarters))
     sleep 0.5
 done
 arrived=$(virsh_at b1 list --state-running --name | grep -c .)

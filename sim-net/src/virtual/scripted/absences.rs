@@ -124,14 +124,15 @@ fn no_host_is_excused_while_it_could_take_a_vm() {
     for seed in 0..4 {
         let (mut world, vm, _) = evacuated();
         let (mut random, mut stored) = (SplitMix::named(seed, "absences"), None);
-        for _ in 0..16 {
+        for _ in 0..24 {
             let other = 1 + random.below(2) as usize;
-            match (stored.take(), random.below(5)) {
-                (Some(relying), _) => boot(&mut world, relying),
-                (None, 0) => stored = Some(switch_off(&mut world, true)),
-                (None, 1) => world.cut(&[SOURCE], &[1, 2]),
-                (None, 2) => world.heal(),
-                (None, _) => announce_return(&mut world, other),
+            match (random.below(6), stored.is_some()) {
+                (0, _) => world.cut(&[SOURCE], &[1, 2]),
+                (1, _) => world.heal(),
+                (2, true) => world.cut(&[SOURCE], &[1, 2]),
+                (_, true) => boot(&mut world, stored.take().unwrap()),
+                (2 | 3, false) => stored = Some(switch_off(&mut world, true)),
+                (_, false) => announce_return(&mut world, other),
             }
             world.run(A_WHILE);
             let is_free = stored.is_none() && world.node(SOURCE).is_leased(world.local(SOURCE), vm);
