@@ -16,6 +16,6 @@ use_ups 1s 'switch_off = true'
 ups OB
 eventually test -e "$(host_path a2 /run/poweroff)"
 expect_state b1 db running
-eventually says b1 report '.evacuation.done'
+eventually says b1 report '.evacuation.state == "done"'
 shut_down a2 poweroff
 test ! -e "$(host_path a2 /var/lib/lifeboat/absence.json)"
