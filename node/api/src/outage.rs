@@ -42,7 +42,7 @@ pub struct SwitchOffGain {
     pub without: usize,
     /// With the hosts' present settings.
     pub as_configured: usize,
-    /// If every host may switch off.
+    /// If every host that has VMs may switch off.
     pub with_all: usize,
     /// Whether switch-offs of this outage have shown the gain.
     pub measured: bool,
@@ -51,21 +51,20 @@ pub struct SwitchOffGain {
 impl SwitchOffGain {
     /// What the setting gains, or would gain on further hosts. `None` if it gains nothing.
     pub fn describe(&self) -> Option<String> {
-        let Self { vms, without, as_configured, with_all, measured } = *self;
-        let basis = if measured { "by the gain so far" } else { "by an estimate" };
+        let Self { without, as_configured, with_all, measured, .. } = *self;
         let now = (as_configured > without).then(|| {
+            format!("the hosts that switch off once empty save {} more", as_configured - without)
+        });
+        let more = (with_all > as_configured).then(|| {
+            let others = if now.is_some() { "other hosts" } else { "hosts" };
             format!(
-                "because empty hosts switch off, {as_configured} of {vms} VMs would leave live on battery instead of {without}"
+                "`switch_off = true` in [power] on the {others} that only run VMs would save {} more",
+                with_all - as_configured
             )
         });
-        let more = (with_all > as_configured).then(|| match now {
-            Some(_) => format!("and {with_all} with `switch_off = true` in [power] on every host"),
-            None => format!(
-                "{with_all} of {vms} VMs would leave live on battery instead of {as_configured} with `switch_off = true` in [power] on every host"
-            ),
-        });
+        let basis = if measured { "by the gain so far" } else { "by an estimate" };
         let parts = Vec::from_iter(now.into_iter().chain(more));
-        (!parts.is_empty()).then(|| format!("{basis}, {}", parts.join(", ")))
+        (!parts.is_empty()).then(|| format!("{basis}, {}", parts.join(", and ")))
     }
 }
 
@@ -75,6 +74,9 @@ pub struct PowerInfo {
     pub ups_unavailable: bool,
     /// On mains: about how long the host would run on battery.
     pub battery_ms: Option<u64>,
+    /// Whether its own file has `switch_off = true`.
+    #[serde(default)]
+    pub may_switch_off: bool,
 }
 
 /// A VM that runs on no reachable host. Its own has fallen silent, or has left on battery or in an evacuation.

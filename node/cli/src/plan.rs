@@ -114,8 +114,13 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
     if checked.restart_would_save > 0 {
         let _ = write!(out, " `--restart if-late` would save {} more.", checked.restart_would_save);
     }
-    if let Some(gain) = checked.switch_off.and_then(|it| it.describe()) {
-        let _ = write!(out, "\nThe battery is too short; {gain}.");
+    if let Some(gain) = checked.switch_off {
+        let (without, all) = (gain.without, vms(gain.vms));
+        let more = gain.describe().map(|it| format!("; {it}")).unwrap_or_default();
+        let _ = write!(
+            out,
+            "\nThe battery is too short. At its present load, {without} of {all} would leave live{more}."
+        );
     }
     out
 }

@@ -67,6 +67,11 @@ fn render(status: &Status, peers: &PeerData, standby: &Standby, all: bool) -> St
     let _ = write!(out, "HOSTS, seen from {} (site {})\n{}\n", status.node, status.site, {
         hosts(&status.hosts, peers)
     });
+    let allowed = peers.outage.power.iter().filter(|(_, it)| it.may_switch_off);
+    let allowed = Vec::from_iter(allowed.map(|(host, _)| host.as_str()));
+    if !allowed.is_empty() {
+        let _ = writeln!(out, "Switch off on battery once they are empty: {}", allowed.join(", "));
+    }
     if !peers.outage.powered_off.is_empty() {
         let hosts = peers.outage.powered_off.join(", ");
         let _ = writeln!(out, "Powered off in order, and to be switched on again: {hosts}");

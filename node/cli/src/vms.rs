@@ -9,6 +9,7 @@ use super::connect::Daemon;
 use super::failure::Failure;
 use super::names;
 use super::output::{print, print_json, remark};
+use crate::api::peer_data::FullStatus;
 use crate::api::{HostInfo, Request, Status, VmInfo};
 use crate::render::problems::with_codes;
 use crate::render::table::{Mood, cell, table, text};
@@ -19,9 +20,11 @@ type ManagerNames = BTreeMap<String, String>;
 
 /// Asks and prints.
 pub(super) async fn run(daemon: &Daemon, mut args: VmsArgs) -> Result<(), Failure> {
-    let status: Status = daemon.ask(&Request::Status).await?;
+    let FullStatus { mut status, peers } = daemon.ask(&Request::Status).await?;
     let known: Vec<&str> = status.hosts.iter().map(|host| host.name.as_str()).collect();
     refuse_unknown(&args.host, &known)?;
+    // Those are known to be empty.
+    status.hosts.retain(|host| !peers.outage.switched_off.contains(&host.name));
     names::resolve(daemon, &mut args.vm).await?;
     let called = names::all(daemon).await.into_iter();
     let called: ManagerNames = called.filter_map(|it| Some((it.id, it.manager_name?))).collect();

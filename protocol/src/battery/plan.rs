@@ -72,7 +72,7 @@ pub struct Gain {
     pub without: usize,
     /// With the hosts' present settings.
     pub as_configured: usize,
-    /// If every host may switch off.
+    /// If every host that has VMs may switch off.
     pub with_all: usize,
     /// Whether these rest on switch-offs that were seen, and not on an assumed load.
     pub is_measured: bool,

@@ -39,6 +39,13 @@ impl Node {
         }));
     }
 
+    /// Whether a host's own file allows it to switch off, by its last report.
+    pub fn may_switch_off(&self, host: NodeId) -> bool {
+        let own = self.host.supply().filter(|_| host == self.local.me);
+        own.or(self.cluster.supplies().get(&host).copied())
+            .is_some_and(|it| it.battery.may_switch_off)
+    }
+
     /// The course of an evacuation's batteries, as far as this daemon has seen it.
     pub fn battery_history(&self, id: EvacuationId) -> &[Point] {
         self.batteries.histories.get(&id).map_or(&[], History::points)

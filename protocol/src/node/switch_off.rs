@@ -1,6 +1,7 @@
 //! Finds what depends on this host, for [`crate::switch_off`].
 
 use alloc::{collections::BTreeMap, vec::Vec};
+use core::time::Duration;
 
 use super::Node;
 use crate::{
@@ -10,6 +11,9 @@ use crate::{
     vm::Vm,
 };
 
+/// A host may learn of an outage so much later than whoever has started the evacuation.
+const NOTICED_WITHIN: Duration = Duration::from_secs(5);
+
 impl Node {
     /// Whether anything keeps this host on at this instant. `outage` is `None` on mains, and if the UPS cannot be read.
     ///
@@ -18,7 +22,7 @@ impl Node {
     pub fn check_switch_off(&self, now: Instant, outage: Option<Outage>) -> Result<(), Obstacle> {
         let outage = outage.ok_or(Obstacle::NotOnBattery)?;
         let evacuated_for = self.requests.evacuated_for(now).ok_or(Obstacle::NotEvacuated)?;
-        if outage.lasted < evacuated_for.min(outage.flicker) {
+        if outage.lasted < evacuated_for.saturating_sub(NOTICED_WITHIN).min(outage.flicker) {
             return Err(Obstacle::OutageTooShort);
         }
         self.check_empty(now)?;

@@ -298,7 +298,7 @@ impl Report<'_> {
         let mut listed: BTreeMap<VmId, Vec<Candidate>> = BTreeMap::new();
         let (mut sources, mut under_way) = (Vec::new(), Set::new());
         for (source, entry) in self.local.directory.nodes() {
-            if !covers(source, entry.site) {
+            if !covers(source, entry.site) || self.migration.permits.is_absent(now, source) {
                 continue;
             }
             if !self.cluster.is_up(now, source) {

@@ -199,7 +199,7 @@ impl Report<'_> {
                 view.not_heard = view.not_heard.saturating_add(vms);
             }
             view.bytes_left = view.bytes_left.saturating_add(bytes);
-            if was_emptied {
+            if was_emptied || self.migration.permits.is_absent(now, node.id) {
                 heard = true;
             } else if is_up && !answers {
                 view.hypervisor_down.push(node.name);

@@ -33,7 +33,7 @@ echo '== plan and doctor give the gain'
 ups OL $RUNTIME 80
 gives_gain() { # COMMAND
     attempt lifeboat_at b1 "$1" --from A --to B
-    grep 'VMs would leave live on battery' "$WORK/polled" || fail "$1 gives no gain: $(<"$WORK/polled")"
+    grep 'by an estimate, .* save [1-9] more' "$WORK/polled" || fail "$1 gives no gain: $(<"$WORK/polled")"
 }
 eventually says b1 status "all(.power[]; .battery_ms == $RUNTIME * 1000)"
 gives_gain plan

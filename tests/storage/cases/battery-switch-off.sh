@@ -38,7 +38,13 @@ says b1 status '.stranded_vms == [] and .powered_off == ["a2"] and .switched_off
 expect_output 'to be switched on again: a2' lifeboat_at b1 status
 
 echo '== it raises no alarm'
-says b1 status '[.problems[] | select(.code != "on-battery")] == []'
+eventually says b1 status '[.problems[] | select(.code != "on-battery")] == []'
+has_event b1 'a2 is empty, and switches off'
+for command in doctor vms replicas 'plan --from A --to B' 'plan --from B --to A'; do
+    # shellcheck disable=SC2086 # These are several words.
+    attempt lifeboat_at b1 $command
+    ! grep -E 'unreachable|host-unchecked|from a backup' "$WORK/polled" || fail "$command raises an alarm"
+done
 
 echo '== a recovery needs no confirmation for it'
 blackout c1

@@ -31,7 +31,8 @@ pub(super) fn describe(node: &Node) -> Outage {
         let power = Some(node.power_of(host.id)).filter(|it| it.has_ups)?;
         let (on_battery, ups_unavailable, battery_ms) =
             (power.on_battery, power.is_unavailable, power.battery_ms);
-        Some((host.name, PowerInfo { on_battery, ups_unavailable, battery_ms }))
+        let may_switch_off = node.may_switch_off(host.id);
+        Some((host.name, PowerInfo { on_battery, ups_unavailable, battery_ms, may_switch_off }))
     });
     let shutdowns = node.shutdowns();
     let is_off = |host: &&NodeView| shutdowns.get(&host.id).is_some_and(|it| !it.is_reboot);
@@ -142,6 +143,12 @@ pub(super) fn check_battery(
         None => fix,
     };
     (late > 0).then(|| Finding::warning(Code::BatteryShort.name(), problem, fix))
+}
+
+/// The only finding of a host that has switched itself off.
+pub(super) fn switched_off() -> Finding {
+    let problem = "it was empty, and has switched off to save the battery";
+    Finding::warning(Code::HostSwitchedOff.name(), problem, "switch it on once mains power is back")
 }
 
 /// A warning for a host without a UPS at a site that has one, as after a reinstallation.

@@ -86,18 +86,23 @@ impl Survey {
     pub(super) fn with_hosts(mut self, node: &Node) -> Self {
         let mut views = node.nodes_view(clock::now());
         views.sort_by(|one, other| (&one.site, &one.name).cmp(&(&other.site, &other.name)));
+        let is_off = |view: &NodeView| node.is_absent(clock::now(), view.id);
+        let on = Vec::from_iter(views.iter().filter(|it| !is_off(it)).cloned());
         for view in &views {
             let site = SiteId::of(&view.site);
             let peers = if self.terms.from_sites.contains(&site)
                 || self.terms.from_hosts.contains(&view.id)
             {
-                destinations(&views, &self.terms, &view.name)
+                destinations(&on, &self.terms, &view.name)
             } else if self.terms.to.contains(&site) {
                 Vec::new()
             } else {
                 continue;
             };
-            let findings = Err(format!("{} is unreachable", view.name));
+            let findings = match is_off(view) {
+                true => Ok(vec![outage::switched_off()]),
+                false => Err(format!("{} is unreachable", view.name)),
+            };
             self.hosts.push(HostCheck { view: view.clone(), peers, findings });
         }
         self
@@ -162,7 +167,7 @@ impl Survey {
         let (sources, destinations): (Vec<_>, Vec<_>) = self
             .hosts
             .iter_mut()
-            .filter(|it| it.findings.is_ok())
+            .filter(|it| it.findings.is_ok() && is_heard(&it.view))
             .partition(|it| !it.peers.is_empty());
         let sources =
             &Vec::from_iter(sources.iter().take(MAX_DESTINATIONS).map(|it| it.view.name.clone()));
@@ -238,7 +243,10 @@ impl Survey {
 
     /// Plans for an outage that begins now, with the shortest battery of the sources. Also gives that and its host.
     fn outlook_on_battery(&self, node: &Node) -> Option<(Outlook, u64, NodeId)> {
-        let sources = self.hosts.iter().filter(|it| !it.peers.is_empty() && it.findings.is_ok());
+        let sources = self
+            .hosts
+            .iter()
+            .filter(|it| !it.peers.is_empty() && it.findings.is_ok() && is_heard(&it.view));
         let (ms, host) = sources
             .filter_map(|it| Some((outage::battery_ms(node, &it.view)?, it.view.id)))
             .min()?;
@@ -254,7 +262,9 @@ impl Survey {
                 outlook.switch_off.and_then(|_| self.outlook(node, &self.terms, None).switch_off);
             Some((host, outage::check_battery(ms, &outlook, gain)?))
         });
-        for HostCheck { view, findings, .. } in &mut self.hosts {
+        for HostCheck { view, findings, .. } in
+            self.hosts.iter_mut().filter(|it| is_heard(&it.view))
+        {
             let own = short.iter().filter(|(host, _)| *host == view.id).map(|(_, it)| it.clone());
             if let Ok(findings) = findings {
                 findings.extend(

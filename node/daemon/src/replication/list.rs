@@ -29,7 +29,9 @@ pub(crate) async fn replicas(client: &Client, seen: &Snapshot, local: bool) -> R
     let asked =
         seen.reachable().map(|host| host.name.as_str()).filter(|it| !local || *it == seen.me);
     let reports = reports(client, asked, LISTED_WITHIN).await;
-    let silent = seen.hosts.iter().filter(|host| !reports.contains_key(&host.name));
+    let silent = seen.hosts.iter().filter(|host| {
+        !reports.contains_key(&host.name) && !seen.switched_off.contains(&host.name)
+    });
     let silent =
         silent.filter(|host| !local || host.name == seen.me || !snapshot::is_reachable(host));
     Replicas {

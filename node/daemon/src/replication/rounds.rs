@@ -142,7 +142,12 @@ impl Replication {
     fn status(&self, protected: Protected) -> Status {
         let mut status = self.sessions.status(protected);
         let host = status.protected.terms.as_ref().map(|it| &it.host);
-        if let Some(host) = host.filter(|host| status.is_due && !self.local.is_reachable(host)) {
+        // The replica is reported once it is overdue.
+        if host.is_some_and(|host| self.local.is_switched_off(host)) {
+            status.problem = None;
+        } else if let Some(host) =
+            host.filter(|host| status.is_due && !self.local.is_reachable(host))
+        {
             status.problem = Some(problem!(
                 HostUnreachable,
                 "{host} is unreachable; bring it back unless it was removed, or choose another host with `lifeboat protect --to`"

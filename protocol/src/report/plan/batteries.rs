@@ -217,8 +217,9 @@ impl Shared {
     ) -> Option<Gain> {
         let (vms, without) = (self.site.jobs.len(), self.site.in_time_without_gain());
         (without < vms).then_some(())?;
-        for (source, stays_on) in self.site.sources.iter_mut().zip(&self.stays_on) {
-            source.switches_off = !stays_on;
+        // A host without VMs is probably on for another purpose.
+        for source in self.site.jobs.iter().map(|job| job.source) {
+            self.site.sources[source].switches_off = !self.stays_on[source];
         }
         Some(Gain {
             vms,

@@ -67,6 +67,9 @@ fn it_needs_an_outage_and_an_active_evacuation() {
     let id = world.evacuate(2);
     finish(&mut world);
     let flicker = Outage::new(Duration::from_secs(2), HOUR);
+    let evacuated_for = world.node(0).emptied_for(world.local(0)).unwrap();
+    let noticed_late = Outage::new(evacuated_for - Duration::from_secs(2), HOUR);
+    assert_eq!(world.node(0).check_switch_off(world.local(0), Some(noticed_late)), Ok(()));
     assert_eq!(decision(&mut world, None), Err(Obstacle::NotOnBattery));
     assert_eq!(decision(&mut world, Some(flicker)), Err(Obstacle::OutageTooShort));
     assert_eq!(decision(&mut world, long_outage()), Ok(()));

@@ -218,6 +218,8 @@ impl Standby {
             let others = node.nodes_view(clock::now()).into_iter().filter(|it| it.id != node.id());
             let hosts = others.filter(snapshot::is_reachable).map(|it| it.name).collect();
             recovery.failover().note_reachable(&hosts);
+            let off = node.directory().nodes().filter(|(id, _)| node.is_absent(clock::now(), *id));
+            local.set_switched_off(off.map(|(_, it)| it.name.clone()).collect());
             local.set_reachable(hosts);
         }
         self.schedule.review(node, replication, &self.client)

@@ -32,8 +32,12 @@ pub(super) fn stored(config: &Config) -> BTreeMap<NodeId, Shutdown> {
 
 impl Driver {
     pub(crate) async fn note_shutdown(&self, host: &str, shutdown: Shutdown) {
-        let (id, kind) =
-            (NodeId::of(host), if shutdown.is_reboot { "rebooting" } else { "powering off" });
+        let id = NodeId::of(host);
+        let kind = match shutdown {
+            Shutdown { is_reboot: true, .. } => "rebooting",
+            Shutdown { is_promise: true, .. } => "empty, and switches off to save the battery",
+            _ => "powering off",
+        };
         if !self.decider.read(move |node, _| node.shutdowns().contains_key(&id)).await {
             self.notify(NoticeKind::Member, None, format!("{host} is {kind}"));
         }

@@ -21,6 +21,7 @@ pub(crate) struct Local {
     pub(crate) decider: Decider,
     pub(crate) notices: UnboundedSender<Notice>,
     reachable: Mutex<BTreeSet<String>>,
+    switched_off: Mutex<BTreeSet<String>>,
     /// When each host last became reachable. It may no longer be.
     reachable_since: Mutex<BTreeMap<String, Instant>>,
 }
@@ -33,9 +34,16 @@ impl Local {
         notices: UnboundedSender<Notice>,
     ) -> Option<Arc<Self>> {
         hypervisor.standby()?;
-        let (hypervisor, (reachable, reachable_since)) =
+        let (hypervisor, (reachable, switched_off, reachable_since)) =
             (Arc::clone(hypervisor), Default::default());
-        Some(Arc::new(Self { hypervisor, decider, notices, reachable, reachable_since }))
+        Some(Arc::new(Self {
+            hypervisor,
+            decider,
+            notices,
+            reachable,
+            switched_off,
+            reachable_since,
+        }))
     }
 
     pub(crate) fn driver(&self) -> &dyn Standby {
@@ -59,6 +67,14 @@ impl Local {
         if std::mem::replace(&mut *known, hosts) != *known {
             self.decider.announce();
         }
+    }
+
+    pub(crate) fn set_switched_off(&self, hosts: BTreeSet<String>) {
+        *lock(&self.switched_off) = hosts;
+    }
+
+    pub(crate) fn is_switched_off(&self, host: &str) -> bool {
+        lock(&self.switched_off).contains(host)
     }
 
     pub(crate) fn reachable(&self) -> BTreeSet<String> {

@@ -24,6 +24,8 @@ pub(crate) struct Snapshot {
     pub(crate) owners: BTreeMap<VmId, OwnerView>,
     /// The names and sites of removed hosts.
     pub(crate) former: Vec<(String, String)>,
+    /// The unreachable hosts that were empty, and have switched off.
+    pub(crate) switched_off: BTreeSet<String>,
 }
 
 pub(crate) fn is_reachable(host: &NodeView) -> bool {
@@ -56,7 +58,9 @@ impl Snapshot {
         let vms = if with_vms { node.vms_view(clock::now()) } else { Vec::new() };
         let owners = with_vms.then(|| node.owners_view()).into_iter().flatten();
         let owners = owners.map(|view| (convert::hypervisor_id(view.vm), view)).collect();
-        Self { me: node.directory().name(node.id()), hosts, vms, owners, former }
+        let off = hosts.iter().filter(|it| node.is_absent(clock::now(), it.id));
+        let switched_off = off.map(|it| it.name.clone()).collect();
+        Self { me: node.directory().name(node.id()), hosts, vms, owners, former, switched_off }
     }
 
     /// As it would be after the loss of these hosts.

@@ -299,6 +299,11 @@ impl<'a> Recovery<'a> {
                 "its replica on {host} is unusable ({damage}); see `lifeboat status` there"
             );
         }
+        let mut standbys = self.seen.owners.get(&vm.id).into_iter().flat_map(|it| &it.standbys);
+        let off = standbys.find(|host| self.seen.switched_off.contains(*host));
+        if let Some(host) = off.filter(|_| holder.is_none()) {
+            return format!("its replica is on {host}, which has switched off; switch it on");
+        }
         let earlier = self.reports.iter().find(|(_, it)| it.holding(vm.id).is_some());
         if let Some((host, _)) = earlier.filter(|_| holder.is_none()) {
             return format!(
