@@ -41,7 +41,7 @@ CONFIG
 
     step "the power returns"
     on h2 'echo OL >/run/ups'
-    boot h1 listen
+    boot h1 connect
     wait_until 600 "h1 boots" on h1 true
     wait_until 180 "h1 has rejoined" on h1 'lifeboat status && test ! -e /var/lib/lifeboat/absence.json'
     on h2 'lifeboat restore --yes' || fail "restore exited with $?"
