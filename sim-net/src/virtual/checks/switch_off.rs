@@ -31,7 +31,7 @@ impl World {
         let what = format!(
             "{lost} VMs of the highest priority are lost, and {before} without switching off"
         );
-        (lost > before).then(|| Violation {
+        (lost > before).then_some(Violation {
             check: Check::Lost,
             at_ms: self.now / MILLISECOND,
             what,
