@@ -259,11 +259,13 @@ pub(crate) fn replay(options: &ReplayOptions) -> anyhow::Result<ExitCode> {
     println!("{}", printable(&world.describe()));
     println!("prose hash {:016x}", world.prose_hash());
     println!("{} after {:.3} virtual s, hash {}", report.ended, report.virtual_s, report.hash);
-    if let Some(what) = &report.violation {
+    let compared = || Some(world.check_highest_priority(&spec)?.what);
+    let violation = report.violation.clone().or_else(compared);
+    if let Some(what) = &violation {
         println!("{}", printable(what));
     }
     let walk_fails = options.seed.is_some_and(crate::walk::replay);
-    Ok(ExitCode::from(u8::from(report.violation.is_some() || walk_fails)))
+    Ok(ExitCode::from(u8::from(violation.is_some() || walk_fails)))
 }
 
 pub(crate) fn shrink(options: &ShrinkOptions) -> anyhow::Result<ExitCode> {

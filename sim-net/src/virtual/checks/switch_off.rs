@@ -1,7 +1,7 @@
 //! A host that switches off takes no VM with it, and the setting costs no VM of the highest priority.
 
 use super::{Check, Violation, World};
-use crate::r#virtual::{MILLISECOND, scenario::Spec};
+use crate::r#virtual::{MILLISECOND, scenario::Spec, world::Ended};
 
 impl World {
     /// `dead_before`: how many VMs had died with their hosts until this one went off.
@@ -20,13 +20,17 @@ impl World {
     }
 
     /// Compares this run of a scenario with one in which no host may switch off.
-    pub(crate) fn check_highest_priority(&self, spec: &Spec) -> Option<Violation> {
+    #[doc(hidden)]
+    pub fn check_highest_priority(&self, spec: &Spec) -> Option<Violation> {
         let lost = self.lost_of_highest_priority();
         if lost == 0 || spec.batteries.iter().all(|it| it.switch_off.is_empty()) {
             return None;
         }
         let mut without = World::from_spec(&spec.clone().without_switching_off()).ok()?;
-        without.run();
+        // A run that a check ends early has yet to lose its VMs.
+        while let Ended::Violated(_) = without.run() {
+            without.checks.found = None;
+        }
         let before = without.lost_of_highest_priority();
         let what = format!(
             "{lost} VMs of the highest priority are lost, and {before} without switching off"
