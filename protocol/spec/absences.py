@@ -113,7 +113,7 @@ MODEL = Model(
     goal=lambda s: And(s["was_excused"], s["busy"]),
     scenarios={
         "the host returns": AWAY + "excuse acknowledge release become_busy",
-        "the taker's daemon restarts": AWAY + "taker_restarts excuse acknowledge release become_busy",
+        "the taker restarts": AWAY + "taker_restarts excuse acknowledge release become_busy",
         "the taker is lost": AWAY + "excuse declare_dead become_busy",
     },
     mutations={
