@@ -21,6 +21,7 @@ mod outputs;
 mod records;
 mod reply;
 mod report;
+mod reports;
 mod route;
 mod services;
 mod standby;
@@ -44,7 +45,7 @@ use lifeboat_protocol::{
     savings::Savings,
     wire,
 };
-use tokio::sync::mpsc::{UnboundedReceiver, error::TryRecvError};
+use tokio::sync::mpsc::UnboundedReceiver;
 use tracing::{info, trace};
 
 use crate::{
@@ -105,8 +106,7 @@ struct Daemon {
 /// Everything that the loop waits for.
 struct Sources {
     background: Background,
-    inputs: UnboundedReceiver<Input>,
-    hypervisor: UnboundedReceiver<HypervisorEvent>,
+    reports: reports::Reports,
     carrier: UnboundedReceiver<CarrierNews>,
     transport: tokio::sync::mpsc::Receiver<TransportEvent>,
     journal: tokio::sync::watch::Receiver<JournalState>,
@@ -145,14 +145,7 @@ impl Daemon {
             let turn_at = self.calls.next_deadline().map(clock::wake_at);
             tokio::select! {
                 failure = sources.background.failure() => break Err(failure),
-                Some(input) = sources.inputs.recv() => {
-                    self.handle(input);
-                    // Whatever else has come meanwhile is taken in before anything is decided anew.
-                    for _ in 0..sources.inputs.len() {
-                        sources.inputs.try_recv().into_iter().for_each(|input| self.handle(input));
-                    }
-                }
-                Some(event) = sources.hypervisor.recv() => self.hypervisor_event(event),
+                Some(batch) = sources.reports.next() => self.take_reports(batch),
                 Some(news) = sources.carrier.recv() => self.carrier_news(&news),
                 event = sources.transport.recv() => match event {
                     Some(event) => self.transport_event(event),
@@ -219,9 +212,8 @@ impl Daemon {
                     .into_iter()
                     .for_each(|event| self.transport_event(event));
             }
-            match sources.hypervisor.try_recv() {
-                Ok(event) => self.hypervisor_event(event),
-                Err(TryRecvError::Empty | TryRecvError::Disconnected) => {}
+            if let Some(batch) = sources.reports.waiting_event() {
+                self.take_reports(batch);
             }
             // Nor do the journal and the gate: each step of a handover waits for them, and is repeated meanwhile.
             if sources.journal.has_changed().unwrap_or(false) {
@@ -237,6 +229,11 @@ impl Daemon {
         drop(sources.background);
         self.checks.flush(&self.node).await;
         result
+    }
+
+    fn take_reports(&mut self, reports::Batch { inputs, event }: reports::Batch) {
+        inputs.into_iter().for_each(|input| self.handle(input));
+        event.into_iter().for_each(|event| self.hypervisor_event(event));
     }
 
     fn leave(&mut self) -> Stopping {

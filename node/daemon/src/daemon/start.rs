@@ -134,8 +134,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let journal = JournalWriter::start(journal).context("cannot start the journal's thread")?;
     let sources = Sources {
         background,
-        inputs,
-        hypervisor: hypervisor_events,
+        reports: super::reports::Reports::new(inputs, hypervisor_events),
         carrier: carrier_news,
         transport: transport_events,
         journal: journal.state(),
