@@ -62,7 +62,8 @@ use crate::config::DEFAULT_PATH;
 
 /// Parses this process's arguments and runs the command. Exits on a usage error, and when any task or thread panics.
 pub async fn main() -> ExitCode {
-    run_as_program(args::command().get_matches()).await
+    let given = args::command().get_matches();
+    output::with_verbosity(args::is_verbose(&given), run_as_program(given)).await
 }
 
 async fn run_as_program(given: ArgMatches) -> ExitCode {

@@ -9,6 +9,20 @@ use super::failure::Failure;
 use crate::problem;
 use crate::render::words::moment;
 
+tokio::task_local! {
+    static VERBOSE: bool;
+}
+
+/// Runs a command with or without `--verbose`.
+pub(super) async fn with_verbosity<T>(is_verbose: bool, command: impl Future<Output = T>) -> T {
+    VERBOSE.scope(is_verbose, command).await
+}
+
+/// Whether the operator has asked for the machinery too, such as shares and scores.
+pub(super) fn is_verbose() -> bool {
+    VERBOSE.try_with(|it| *it).unwrap_or(false)
+}
+
 /// Prints text and a line break.
 pub(super) fn print(text: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();

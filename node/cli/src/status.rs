@@ -44,7 +44,7 @@ pub(super) async fn run(
     let full: FullStatus = daemon.ask(&Request::Status).await?;
     let (FullStatus { status, peers }, standby) = (&full, Standby::take(daemon, gate).await);
     if !args.client.json {
-        return print(&render(status, peers, &standby, args.all));
+        return print(&render(status, peers, &standby, args.all || super::output::is_verbose()));
     }
     let problems = all_problems(status, peers, &standby);
     print_json(&with_keys(

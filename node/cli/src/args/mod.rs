@@ -402,6 +402,11 @@ pub fn command() -> clap::Command {
     }
     command = super::operator::add_flag(command)
         .mut_subcommand("init", |it| super::init::add_trust(super::init::accept_names(it)));
+    let verbose = Arg::new("verbose").long("verbose").short('v').action(clap::ArgAction::SetTrue);
+    let verbose = verbose.help("Also show details, such as links, shares and scores");
+    for name in WITH_VERBOSE {
+        command = command.mut_subcommand(name, |one| one.arg(verbose.clone()));
+    }
     for name in WITHOUT_CONFIG {
         // One that a command has of its own takes the place of the one that all have.
         command = command.mut_subcommand(name, |one| one.arg(hidden.clone()));
@@ -471,6 +476,15 @@ pub(super) fn web_address(matches: &ArgMatches) -> Option<SocketAddr> {
 }
 
 const WEB_ADDRESS: &str = "127.0.0.1:7421";
+
+const WITH_VERBOSE: [&str; 7] =
+    ["status", "doctor", "evacuate", "restore", "recover", "report", "demo"];
+
+/// `--verbose` in the matches of the whole command line.
+pub(super) fn is_verbose(given: &ArgMatches) -> bool {
+    let command = given.subcommand().filter(|(name, _)| WITH_VERBOSE.contains(name));
+    command.is_some_and(|(_, matches)| matches.get_flag("verbose"))
+}
 
 /// Commands that read no configuration.
 const WITHOUT_CONFIG: [&str; 5] =
