@@ -31,6 +31,7 @@ mod plan;
 mod policy;
 mod processes;
 mod question;
+mod reference;
 mod replicas;
 mod report;
 mod restore;
@@ -62,7 +63,7 @@ use crate::config::DEFAULT_PATH;
 
 /// Parses this process's arguments and runs the command. Exits on a usage error, and when any task or thread panics.
 pub async fn main() -> ExitCode {
-    let given = args::command().get_matches();
+    let given = args::command_for(std::env::args_os()).get_matches();
     output::with_verbosity(args::is_verbose(&given), run_as_program(given)).await
 }
 
@@ -86,6 +87,7 @@ async fn run_as_program(given: ArgMatches) -> ExitCode {
         | Tool::LeaseGuard
         | Tool::Cleanup
         | Tool::Keygen { .. }
+        | Tool::Reference { .. }
         | Tool::SocketBroker { .. }
         | Tool::Completions { .. } => false,
     };
@@ -96,6 +98,7 @@ async fn run_as_program(given: ArgMatches) -> ExitCode {
 
 async fn run_tool(tool: Tool, config: Option<&Path>) -> Result<(), Failure> {
     match tool {
+        Tool::Reference { directory } => reference::run(&directory),
         Tool::Keygen { file } => operator::keygen(&file),
         Tool::SocketBroker { uri, socket, moves, images } => {
             processes::socket_broker(&uri, &socket, moves, images)

@@ -3,12 +3,12 @@
 pub(super) const ABOUT: &str = "\
 Evacuates the virtual machines of a failing site to a safe one.
 
-A daemon (`lifeboat node`) runs on every host. The hosts share the bandwidth between the sites and \
-live-migrate the VMs in priority order. There is no controller: any command works on any host, and an \
+A daemon (`lifeboat node`) runs on every host. The hosts keep replicas of the VMs at another site, \
+live-migrate the VMs there while there is time, and recover them there if there is not. There is no controller: any command works on any host, and an \
 evacuation survives the loss of any host.
 
-Check readiness with `lifeboat doctor`, preview with `lifeboat plan`, start with `lifeboat evacuate` and \
-review with `lifeboat report`. Each problem ends with a [code] that troubleshooting.md explains.";
+See the VMs with `lifeboat status`, and find what to fix with `lifeboat doctor`. Each problem ends with a \
+[code] that reference/codes.md in the manual explains.";
 
 pub(super) const EXIT_STATUS: &str = "\
 Exit status:
@@ -31,7 +31,7 @@ Run it on the first host, and add the others with `lifeboat invite` and `lifeboa
 member lists, run it on every host and add the [[node]] entry that it prints to all other files.
 
 The embedded hypervisor needs nothing installed: `lifeboat embedded-hypervisor --help` shows how it \
-is run, and docs/getting-started.md, \"Trying it without libvirt\", a whole example.
+is run.
 
 Exit status:
   0  both files are written

@@ -5,6 +5,7 @@ mod help;
 pub(super) mod select;
 pub(super) mod values;
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use clap::{Arg, ArgMatches, Args, CommandFactory, Parser, Subcommand, ValueEnum, value_parser};
 
 use crate::api::Terms;
+pub(super) use groups::GROUPS;
 use lifeboat_demo::DemoOptions;
 use values::{address, deadline, name};
 
@@ -141,6 +143,12 @@ pub(super) enum Tool {
     /// Stops the guests whose lease has ended. The daemon starts it.
     #[command(hide = true)]
     LeaseGuard,
+    /// Write the reference pages of the manual.
+    #[command(hide = true)]
+    Reference {
+        /// Output directory, which must exist.
+        directory: PathBuf,
+    },
     /// Print a shell completion script.
     #[command(after_long_help = help::COMPLETIONS_EXAMPLES)]
     Completions {
@@ -430,6 +438,15 @@ pub fn command() -> clap::Command {
     })
 }
 
+/// The command line for these arguments. Its help lists all commands only if they ask for the long help.
+pub(super) fn command_for(mut arguments: impl Iterator<Item = OsString>) -> clap::Command {
+    // clap has one template for both kinds of help.
+    match arguments.any(|it| it == "--help" || it == "help") {
+        true => command(),
+        false => groups::shorten(command()),
+    }
+}
+
 fn add_demo_switch_off(demo: clap::Command) -> clap::Command {
     let flag = Arg::new("switch-off").long("switch-off").action(clap::ArgAction::SetTrue);
     let flag = flag.conflicts_with_all(["failover", "kill", "json", "svg"]).help(
@@ -487,8 +504,8 @@ pub(super) fn is_verbose(given: &ArgMatches) -> bool {
 }
 
 /// Commands that read no configuration.
-const WITHOUT_CONFIG: [&str; 5] =
-    ["demo", "man", "completions", "embedded-hypervisor", "wan-emulator"];
+const WITHOUT_CONFIG: [&str; 6] =
+    ["demo", "man", "reference", "completions", "embedded-hypervisor", "wan-emulator"];
 
 #[cfg(test)]
 mod tests {
