@@ -73,10 +73,10 @@ fn source(directory: &Path) -> String {
 #[test]
 fn the_codes_are_those_of_the_catalogue_and_of_the_drivers() {
     let listed = Vec::from_iter(rows("codes.md").into_iter().map(|row| row[0].clone()));
-    let crates = ["hypervisor", "store", "daemon"];
+    let crates = ["hypervisor", "replica", "store", "daemon"];
     let drivers = crates.map(|it| source(&project().join("node").join(it).join("src"))).concat();
     let mut real = BTreeSet::from_iter(Code::ALL.iter().map(|it| it.name().to_owned()));
-    for start in ["blocker(\"", "warning(\"", "blocked(\"", "CODE:&str=\""] {
+    for start in ["::blocker(\"", "::warning(\"", "blocked(\"", "CODE:&str=\""] {
         let texts = drivers.split(start).skip(1).filter_map(|it| it.split('"').next());
         real.extend(texts.map(str::to_owned));
     }
