@@ -73,7 +73,8 @@ const RULES: &[(&str, &str)] = &[
     ("api/measure.rs", "lifeboat_protocol::vm::precopy_time"),
     ("render/words.rs", "lifeboat_protocol::view lifeboat_protocol::node::foresight"),
     ("cli/names.rs", "lifeboat_protocol::selection::Patterns"),
-    ("cli/status.rs", "lifeboat_protocol::wire"),
+    ("cli/status.rs", "lifeboat_present::cluster"),
+    ("daemon/daemon/services/present.rs", "lifeboat_present"),
     ("cli/status/differences.rs", "lifeboat_hypervisor::preflight::Finding"),
     // `doctor` also works without a daemon.
     (

@@ -66,6 +66,8 @@ answers! {
     LinkMeasurement(checks::LinkMeasurement),
     Escapes(survival::Escapes),
     Survival(survival::Survival),
+    Described(crate::present::Described),
+    Whereabouts(crate::steering::Whereabouts),
     EvacuationTimes(Vec<estimates::EvacuationTime>),
     Policies(policy::PolicyAnswer),
 

@@ -14,6 +14,7 @@ use crate::{
     owners::OwnerRequest,
     points::PointRequest,
     policy::PolicyRequest,
+    present::PresentRequest,
     problem::Problem,
     replicas::ReplicaRequest,
     steering::{Choices, SteeringRequest},
@@ -30,6 +31,7 @@ pub enum Command {
     Policy(PolicyRequest),
     Estimates(EstimateRequest),
     Survival(SurvivalRequest),
+    Present(PresentRequest),
     Membership(MembershipRequest),
     Standby(StandbyRequest),
 }
@@ -78,6 +80,7 @@ impl Command {
             () if has_op::<SteeringRequest>(op) => Self::Steering(decode(json, failed)?),
             () if has_op::<EstimateRequest>(op) => Self::Estimates(decode(json, failed)?),
             () if has_op::<SurvivalRequest>(op) => Self::Survival(decode(json, failed)?),
+            () if has_op::<PresentRequest>(op) => Self::Present(decode(json, failed)?),
             () if has_op::<MembershipRequest>(op) => Self::Membership(decode(json, wrong)?),
             () if has_op::<Policy>(op) => {
                 let Policy::Policy(request) = decode(json, wrong)?;
@@ -130,6 +133,8 @@ impl Command {
             | Self::Steering(
                 Restore { dry_run: true, .. }
                 | RestoreAll { dry_run: true, .. }
+                | RestoreAway { dry_run: true }
+                | Whereabouts {}
                 | WayBack { .. }
                 | StaleDefinitions { .. }
                 | Unconcluded { .. }
@@ -138,6 +143,7 @@ impl Command {
                 | HostsWithoutSurvives {},
             )
             | Self::Estimates(_)
+            | Self::Present(_)
             | Self::Survival(_) => Access::Query,
             Self::Steering(CheckDeclareDead { .. }) => Access::Check { needs_key: false },
             Self::Policy(request) if request.change.is_empty() => Access::Query,
@@ -214,6 +220,8 @@ mod tests {
         check(json!({"op": "evacuate", "from": [], "to": [], "select": {}}), CHANGE);
         check(json!({"op": "restore", "dry_run": true}), Access::Query);
         check(json!({"op": "restore"}), CHANGE);
+        check(json!({"op": "restore_away", "dry_run": false}), CHANGE);
+        check(json!({"op": "present"}), Access::Query);
         check(json!({"op": "policy", "vms": ["db"]}), Access::Query);
         check(json!({"op": "policy", "vms": ["db"], "change": {"priority": 1}}), CHANGE);
         check(json!({"op": "plan-removal", "host": "a1", "force": false}), Access::Query);

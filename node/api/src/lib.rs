@@ -25,6 +25,7 @@ pub mod owners;
 pub mod peer_data;
 pub mod points;
 pub mod policy;
+pub mod present;
 pub mod problem;
 pub mod recovered;
 pub mod replicas;

@@ -57,3 +57,15 @@ pub struct DifferenceInfo {
     /// Whether more may differ.
     pub partial: bool,
 }
+
+/// The released [`crate::HostInfo`] gains no public method.
+pub trait Reachability {
+    /// Whether what is known of the host is current.
+    fn is_heard(&self) -> bool;
+}
+
+impl Reachability for crate::HostInfo {
+    fn is_heard(&self) -> bool {
+        matches!(&*self.state, "alive" | "suspected")
+    }
+}

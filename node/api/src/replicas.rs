@@ -338,3 +338,10 @@ pub enum RecoveryOutcome {
     Blocked,
     Failed,
 }
+
+impl ReplicaInfo {
+    /// The age above which a recovery point is overdue: two intervals, and a minute against false alarms.
+    pub fn overdue_after_s(every_s: u64) -> u64 {
+        every_s.saturating_mul(2).saturating_add(60)
+    }
+}

@@ -1,6 +1,6 @@
 //! Control requests that select VMs, restore an evacuation, or change one that is under way.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lifeboat_protocol::restart::Consent;
 use serde::{Deserialize, Serialize};
@@ -61,6 +61,22 @@ pub enum SteeringRequest {
     CheckDeclareDead { host: String },
     /// Answer: a [`super::MovedInfo`] for each VM of the evacuation after which a reachable host has yet to clean up.
     Unconcluded { id: String },
+    /// Answer: [`Restore`], for every VM that is away from home.
+    RestoreAway { dry_run: bool },
+    /// Answer: [`Whereabouts`].
+    Whereabouts {},
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Whereabouts {
+    /// The VMs that are away from home.
+    pub away: Vec<Returning>,
+    /// The ids of those that are still where they were recovered.
+    pub recovered: BTreeSet<String>,
+    /// The ids of the evacuations that are restores.
+    pub restores: BTreeSet<String>,
+    /// The ids of the evacuations of which a restore has returned VMs.
+    pub undone: BTreeSet<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -116,6 +132,9 @@ pub struct Restore {
     /// Whether some of the VMs were recovered outside that evacuation.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_others: bool,
+    /// The VMs that are away from home, and that it does not return.
+    #[serde(default)]
+    pub staying: Vec<Returning>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

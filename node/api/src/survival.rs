@@ -23,6 +23,9 @@ pub enum SurvivalRequest {
 pub struct Survival {
     /// There is no verdict while an evacuation is active.
     pub evacuating: bool,
+    /// Whether the checks had not finished in time.
+    #[serde(default)]
+    pub pending: bool,
     /// Those that have VMs.
     pub sites: Vec<SiteSurvival>,
     /// The worst first.
@@ -56,6 +59,9 @@ pub struct SiteFate {
     pub level: Level,
     /// The VMs that would get to another site. The figures concern those, and are null unless all have one.
     pub surviving_vms: usize,
+    /// The VMs of which that is not known. They are not counted above.
+    #[serde(default)]
+    pub unknown_vms: usize,
     pub data_loss_s: Option<u64>,
     pub time_to_service_ms: Option<u64>,
 }

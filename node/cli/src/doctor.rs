@@ -1,5 +1,6 @@
 //! `lifeboat doctor`: whether hosts and VMs are ready for an evacuation, and what the links carry.
 
+mod brief;
 mod failover;
 mod ownership;
 mod replicas;
@@ -15,7 +16,7 @@ use tokio::net::UnixStream;
 use super::args::DoctorArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
-use super::output::{print, print_json, remark};
+use super::output::{is_verbose, print, print_json, remark};
 use super::replicas::{
     gate,
     overview::{Overview, PATIENT},
@@ -75,7 +76,8 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
         }
         answer => answer?,
     };
-    let (survival, failover) = tokio::join!(survival::take(&daemon), failover::take(&daemon));
+    let ((present, survival), failover) =
+        tokio::join!(survival::take(&daemon), failover::take(&daemon));
     if let Some(gate) = gate::of_client(&args.client, config) {
         let hook = (!is_embedded(config)).then_some(Path::new(HOOK));
         warn_of_own_host(&mut diagnosis, config, replicas::of_gate(&gate, hook, &overview));
@@ -85,10 +87,25 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
             let mut value = with_keys(serde_json::json!(diagnosis), &replicas::json(&overview));
             value["survival"] = serde_json::json!(survival.as_ref().ok());
             value["failover"] = serde_json::json!(failover.as_ref().ok());
+            value["present"] = serde_json::json!(present);
             print_json(&value)
         }
         false => {
-            let text = render(&diagnosis, &overview) + "\n" + &survival::section(&survival);
+            let verdict = survival.as_ref().ok().and_then(Option::as_ref);
+            let text = match &present {
+                Some(now) if !is_verbose() => {
+                    let brief = brief::render(now, &diagnosis, &overview, verdict);
+                    format!("{brief}\n{}", survival::missing(&survival).unwrap_or_default())
+                }
+                _ => {
+                    let summary =
+                        present.iter().map(|it| crate::render::present::summary(it) + "\n\n");
+                    String::from_iter(summary)
+                        + &render(&diagnosis, &overview)
+                        + "\n"
+                        + &survival::section(&survival)
+                }
+            };
             print((text + &failover::section(&failover)).trim_end())
         }
     }?;
@@ -267,13 +284,16 @@ fn render(diagnosis: &Diagnosis, overview: &Overview) -> String {
     }
     out.push_str(&replicas::section(overview));
     out.push_str(&ownership::Ownership::of(&overview.owners).section());
+    format!("{out}\n{}", readiness_line(diagnosis))
+}
+
+fn readiness_line(Diagnosis { hosts, vms, .. }: &Diagnosis) -> String {
     let ready_hosts = hosts.iter().filter(|host| host.ready).count();
-    let ready_vms = vms.iter().filter(|vm| vm.ready).count();
-    format!(
-        "{out}\nHosts ready: {ready_hosts} of {}. VMs ready: {ready_vms} of {}.",
-        hosts.len(),
-        vms.len()
-    )
+    let of_hosts = format!("Hosts ready to evacuate: {ready_hosts} of {}.", hosts.len());
+    match vms.iter().filter(|vm| vm.ready).count() {
+        _ if vms.is_empty() => of_hosts,
+        ready => format!("{of_hosts} VMs ready: {ready} of {}.", vms.len()),
+    }
 }
 
 fn readiness(ready: bool) -> &'static str {

@@ -25,10 +25,12 @@ use crate::{
 const HELP: &str = "\
 Examples:
   lifeboat restore --dry-run
+  lifeboat restore --all
   lifeboat restore 68f3a2c1 --yes
 
 Cancels the evacuation, so that its sources accept VMs again, and migrates back exactly the VMs that it moved, \
 or that were recovered instead. Without an ID, all other recovered VMs return too. \
+The command names the VMs that stay away, and --all returns every VM that is away from home. \
 Each goes to its original host, or else to another host of that site; one that had a manager or volumes there goes only to its original host. A VM waits for a host that has switched itself off. The restore is a partial evacuation with an \
 ID of its own, for `status`, `report` and `cancel`.
 
@@ -44,6 +46,9 @@ Exit status:
 pub(super) struct RestoreArgs {
     /// Evacuation id from `lifeboat status --all` [default: the newest that has moved a VM].
     id: Option<String>,
+    /// Return every VM that is away from home, whichever evacuation or recovery has moved it.
+    #[arg(long, conflicts_with = "id")]
+    all: bool,
     /// Only show what would be done, and check the way back.
     #[arg(long, conflicts_with_all = ["yes", "detach"])]
     dry_run: bool,
@@ -84,6 +89,9 @@ pub(super) async fn run(daemon: &Daemon, args: &RestoreArgs) -> Result<(), Failu
             confirm("\nRestore?")?;
         }
         start(daemon, args, plan.of.clone()).await?;
+        if let Some(line) = staying(&plan).filter(|_| !args.client.json) {
+            print(&line)?;
+        }
     }
     match plan.missing.as_slice() {
         [] => Ok(()),
@@ -102,6 +110,14 @@ async fn request(
     id: Option<String>,
     dry_run: bool,
 ) -> Result<Restore, Failure> {
+    if args.all {
+        return match daemon.ask(&SteeringRequest::RestoreAway { dry_run }).await {
+            Err(Failure::Refused(why)) if is_unknown_op(&why) => Err(Failure::other(
+                "the daemon is of an earlier release, which has no --all; restart it, or restore each evacuation by its ID",
+            )),
+            answer => answer,
+        };
+    }
     if args.id.is_none() {
         match daemon.ask(&SteeringRequest::RestoreAll { id: id.clone(), dry_run }).await {
             Err(Failure::Refused(why)) if is_unknown_op(&why) => {}
@@ -138,6 +154,12 @@ async fn start(daemon: &Daemon, args: &RestoreArgs, of: Option<String>) -> Resul
     results.into_iter().try_for_each(|end| end.map(drop))
 }
 
+fn staying(plan: &Restore) -> Option<String> {
+    let names = plan.staying.iter().map(|vm| format!("{} (on {})", vm.name, vm.from));
+    let names = names.reduce(|all, one| all + ", " + &one)?;
+    Some(format!("These VMs stay away: {names}. To return them, run `lifeboat restore --all`."))
+}
+
 fn render(plan: &Restore, checked: &WayBack) -> String {
     let mut lines = Vec::new();
     if !plan.vms.is_empty() {
@@ -156,10 +178,11 @@ fn render(plan: &Restore, checked: &WayBack) -> String {
         .map(|id| format!(" of evacuation {id}"))
         .unwrap_or_default();
     lines.push(match plan.vms.len() {
-        0 => format!("No VM{of} has to return. To restore another evacuation, give its ID from `lifeboat status --all`."),
+        0 => format!("No VM{of} has to return."),
         count if checked.obstacles.is_empty() => format!("{}{of} will return.", vms(count)),
         count => format!("{}{of} should return, but see the problems above. If an original host cannot take a VM, another host of its site does, unless the VM had a manager or volumes there.", vms(count)),
     });
+    lines.extend(staying(plan));
     if !checked.switched_off.is_empty() {
         let hosts = checked.switched_off.join(", ");
         lines.push(format!("Switch these hosts on, since their VMs wait for them: {hosts}."));

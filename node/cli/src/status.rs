@@ -1,39 +1,36 @@
-//! `lifeboat status`: what is wrong, hosts, links, evacuations.
+//! `lifeboat status`: the daemon's description of the present, the hosts, and on request links and evacuations.
 
 pub(super) mod differences;
 mod operations;
 mod replicas;
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use comfy_table::Cell;
-use lifeboat_protocol::{codes::Code, wire};
+use lifeboat_present::cluster::{self, SHOWN_FOR_MS, is_of_now};
 
 use super::args::StatusArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
-use super::output::{print, print_json};
-use crate::api::peer_data::{FullStatus, PeerData};
+use super::output::{is_verbose, print, print_json};
+use crate::api::peer_data::{FullStatus, PeerData, Reachability};
+use crate::api::present::Present;
 use crate::api::steering::mark_partial;
 use crate::api::{EvacuationInfo, HostInfo, LinkInfo, Request, Status};
 use crate::gate::Gate;
+use crate::problem::Problem;
+use crate::render::present;
 use crate::render::problems::{with_keys, with_problems};
 use crate::render::table::{Mood, Sheet, cell, row, table, text};
 use crate::render::words::{
-    ended, endless, fallen, lost, maybe_time, percent, rate, rate_in_both, runs_twice, size,
-    state_label, time, time_left, uncertain, unseen_sources, vms,
+    maybe_time, percent, rate, rate_in_both, size, state_label, time, time_left,
 };
+use crate::replicas::overview::described;
 use replicas::Standby;
 
-use crate::{problem, problem::Problem};
-
-/// Evacuations that ended are shown for so long after they were started: an hour.
-const SHOWN_FOR_MS: u64 = 3_600_000;
-
-/// Most VMs that are nowhere for certain, and most whose moves may never end, of which each has a line
-/// among the problems.
-const UNCERTAIN_SHOWN: usize = 8;
+/// How long a person waits for the checks of the VMs, in place of reading that they are under way.
+const CHECKS_AWAITED: Duration = Duration::from_secs(4);
 
 /// Asks and prints.
 pub(super) async fn run(
@@ -41,19 +38,47 @@ pub(super) async fn run(
     gate: Option<Gate>,
     args: &StatusArgs,
 ) -> Result<(), Failure> {
-    let full: FullStatus = daemon.ask(&Request::Status).await?;
-    let (FullStatus { status, peers }, standby) = (&full, Standby::take(daemon, gate).await);
-    if !args.client.json {
-        return print(&render(status, peers, &standby, args.all || super::output::is_verbose()));
+    let mut full: FullStatus = daemon.ask(&Request::Status).await?;
+    if args.client.json {
+        let (standby, FullStatus { status, peers }) = (Standby::take(daemon, gate).await, &full);
+        let problems = all_problems(status, peers, &standby);
+        let answer = mark_partial(with_problems(&full, &problems), &peers.selections);
+        return print_json(&with_keys(answer, &standby));
     }
-    let problems = all_problems(status, peers, &standby);
-    print_json(&with_keys(
-        mark_partial(with_problems(&full, &problems), &peers.selections),
-        &standby,
-    ))
+    // A daemon of an earlier release has no description.
+    let Ok(described) = described(daemon, CHECKS_AWAITED, false).await else {
+        return print(&render(
+            &full.status,
+            &full.peers,
+            &Standby::take(daemon, gate).await,
+            args.all,
+        ));
+    };
+    // The hosts must not be older than the description.
+    full = daemon.ask(&Request::Status).await?;
+    let mut out = overview(&described.present, &full, args.all);
+    if is_verbose() {
+        let standby = Standby::take(daemon, gate).await;
+        out += &format!("\n{}", details(&full.status, &full.peers, &standby, args.all));
+    }
+    print(&out)
 }
 
-/// All of it; of the evacuations that ended long ago only if `all`.
+fn overview(now: &Present, FullStatus { status, peers }: &FullStatus, all: bool) -> String {
+    let is_recent = |task: &&_| present::is_recent(task, SHOWN_FOR_MS);
+    let tasks = Vec::from_iter(now.tasks.iter().filter(|it| all || is_recent(it)));
+    let parts = [
+        present::summary(now),
+        present::problems("PROBLEMS", &now.causes, all || is_verbose()),
+        present::vms(&now.vms, all),
+        section_of_hosts(status, peers, is_verbose()),
+        present::tasks(&tasks, &peers.selections),
+    ];
+    let parts = parts.iter().map(|it| it.trim_end()).filter(|it| !it.is_empty());
+    Vec::from_iter(parts).join("\n\n")
+}
+
+/// Everything, for a daemon without a description. Evacuations that ended long ago need `all`.
 fn render(status: &Status, peers: &PeerData, standby: &Standby, all: bool) -> String {
     let mut out = String::new();
     let problems = all_problems(status, peers, standby);
@@ -64,9 +89,13 @@ fn render(status: &Status, peers: &PeerData, standby: &Standby, all: bool) -> St
         }
         out.push('\n');
     }
-    let _ = write!(out, "HOSTS, seen from {} (site {})\n{}\n", status.node, status.site, {
-        hosts(&status.hosts, peers)
-    });
+    out + &section_of_hosts(status, peers, true) + &details(status, peers, standby, all)
+}
+
+fn section_of_hosts(status: &Status, peers: &PeerData, in_full: bool) -> String {
+    let table =
+        if in_full { hosts(&status.hosts, peers) } else { brief_hosts(&status.hosts, peers) };
+    let mut out = format!("HOSTS, seen from {} (site {})\n{table}\n", status.node, status.site);
     let allowed = peers.outage.power.iter().filter(|(_, it)| it.may_switch_off);
     let allowed = Vec::from_iter(allowed.map(|(host, _)| host.as_str()));
     if !allowed.is_empty() {
@@ -76,6 +105,11 @@ fn render(status: &Status, peers: &PeerData, standby: &Standby, all: bool) -> St
         let hosts = peers.outage.powered_off.join(", ");
         let _ = writeln!(out, "Powered off in order, and to be switched on again: {hosts}");
     }
+    out
+}
+
+fn details(status: &Status, peers: &PeerData, standby: &Standby, all: bool) -> String {
+    let mut out = String::new();
     if !status.links.is_empty() {
         let _ = write!(out, "\nLINKS\n{}\n", links(&status.links));
     }
@@ -112,182 +146,40 @@ fn evacuations(evacuations: &[EvacuationInfo], peers: &PeerData, all: bool) -> S
     }
 }
 
-/// Whether it was not ended; one that is done takes what comes back, and still bars arrivals.
-fn is_active(one: &EvacuationInfo) -> bool {
-    matches!(one.state.as_str(), "active" | "done")
-}
-
-/// Whether it is shown without being asked for.
-fn is_of_now(one: &EvacuationInfo, peers: &PeerData) -> bool {
-    let is_finished = one.state == "done" && peers.selections.contains_key(&one.id);
-    is_active(one) && !is_finished || one.age_ms <= SHOWN_FOR_MS
-}
-
 /// The problems that need no knowledge of replicas and owners.
 pub(super) fn problems(status: &Status, peers: &PeerData) -> Vec<Problem> {
     all_problems(status, peers, &Standby::default())
 }
 
-/// Everything that a person should look at, the worst first.
+/// Everything that a person should look at, with a problem for each host and each VM.
 fn all_problems(status: &Status, peers: &PeerData, standby: &Standby) -> Vec<Problem> {
-    let own = &status.node;
-    let mut problems = peers.outage.problems(status);
-    if let Some(why) = &status.hypervisor_down {
-        problems.push(problem!(
-            HypervisorDown,
-            "the hypervisor of {own} does not answer: {why}; run `lifeboat doctor`"
-        ));
-    }
-    if let Some(why) = &status.journal_failed {
-        problems.push(problem!(
-            JournalFailed,
-            "the journal of {own} cannot be written, so no migration can start: {why}; \
-             check the disk of state_dir"
-        ));
-    }
-    if !status.carrier_up {
-        let what = "no VM can migrate from or to this host";
-        problems.push(match &status.carrier_failed {
-            Some(why) => problem!(
-                CarrierFailed,
-                "the carrier of {own} cannot be started, so {what}: {why}; see `journalctl \
-                 -u lifeboat`"
-            ),
-            None => problem!(
-                CarrierFailed,
-                "the carrier of {own} does not answer, so {what}; see `journalctl -u \
-                 lifeboat`"
-            ),
-        });
-    }
-    if let Some(why) = &status.carrier_differs {
-        problems.push(problem!(
-            CarrierOutdated,
-            "the carrier of {own} has an outdated configuration and is replaced once idle: \
-             {why}; to interrupt its migrations and replace it now, stop the daemon, run \
-             `lifeboat carrier --stop` and start the daemon"
-        ));
-    }
-    problems.extend(peers.daemon_problems.iter().cloned());
-    problems.extend(differences::problems(&peers.differences));
-    problems.extend(peers.refused_keys.iter().cloned());
-    for host in status.hosts.iter().filter(|host| host.name != *own) {
-        match host.state.as_str() {
-            _ if let Some(version) = peers.incompatible_wire_versions.get(&host.name) => {
-                let remedy = match *version < wire::NEWEST {
-                    true => {
-                        "upgrade it to 0.3.0 first, or stop all daemons and upgrade all hosts together"
-                    }
-                    false => "upgrade this host",
-                };
-                problems.push(problem!(
-                    VersionIncompatible,
-                    "{} uses wire version {version} and {own} version {}, so they cannot \
-                     communicate; {remedy}",
-                    host.name,
-                    wire::NEWEST
-                ));
-            }
-            "alive" | "left" => {}
-            _ if peers.outage.switched_off.contains(&host.name) => {}
-            "unseen" => problems.push(problem!(
-                HostUnreachable,
-                "{} has not been seen yet; {}",
-                host.name,
-                standby.remedy(host)
-            )),
-            state => problems.push(problem!(
-                HostUnreachable,
-                "{} is {}; {}",
-                host.name,
-                state_label(state),
-                standby.remedy(host)
-            )),
-        }
-        if is_heard(host) && !host.hypervisor_up {
-            problems.push(problem!(
-                HypervisorDown,
-                "the hypervisor of {} does not answer; run `lifeboat doctor` there",
-                host.name
-            ));
-        }
-        if let Some(what) = host.lacks.as_ref().filter(|_| is_heard(host)) {
-            let code = if what == "journal" { Code::JournalFailed } else { Code::CarrierFailed };
-            problems.push(Problem::new(
-                code,
-                format!(
-                    "the {what} of {0} does not work, so no migration can start there; run \
-                 `lifeboat status` on {0}",
-                    host.name
-                ),
-            ));
-        }
-    }
-    for link in status.links.iter().filter(|link| link.contested_slices > 0) {
-        problems.push(problem!(
-            SiteSplit,
-            "two hosts allocate the same {} slices of link {}: the destination site is \
-             partitioned; run `lifeboat status` on its hosts",
-            link.contested_slices,
-            link.name
-        ));
-    }
-    problems.extend(status.doubles.iter().map(runs_twice));
-    problems.extend(status.uncertain.iter().take(UNCERTAIN_SHOWN).map(uncertain));
-    problems.extend(status.endless.iter().take(UNCERTAIN_SHOWN).map(endless));
-    let movers =
-        status.evacuations.iter().filter(|one| one.merged_into.is_none() && is_of_now(one, peers));
-    for one in movers {
-        problems.extend(one.ended.iter().map(ended));
-        problems.extend(fallen(one));
-        problems.extend(lost(one));
-    }
-    let shown = status.doubles.len() + status.uncertain.len().min(UNCERTAIN_SHOWN);
-    status.evacuations.iter().for_each(|one| problems.extend(troubles(one, shown)));
-    problems.extend(standby.problems.iter().cloned());
-    // Those that moved VMs for each other tell of the same.
-    let mut told = BTreeSet::new();
-    problems.retain(|problem| told.insert(problem.clone()));
+    let mut problems = cluster::in_detail(status, peers, |host| standby.remedy(host));
+    let more = standby.problems.iter().filter(|it| !problems.contains(it));
+    problems.extend(Vec::from_iter(more.cloned()));
     problems
 }
 
-/// `shown`: how many VMs are named already that are nowhere for certain.
-fn troubles(one: &EvacuationInfo, shown: usize) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    if one.state != "active" {
-        return problems;
+fn brief_hosts(hosts: &[HostInfo], peers: &PeerData) -> String {
+    let mut made = table(&["host", "site", "state", ">free memory", ">battery"]);
+    for host in hosts {
+        let (state, mood) = state_with_version(host, peers);
+        let known = |text: String| Cell::new(if host.is_heard() { text } else { "-".to_owned() });
+        made.add_row(vec![
+            Cell::new(&host.name),
+            Cell::new(&host.site),
+            cell(state, mood),
+            known(size(host.memory_free_bytes)),
+            known(runtime(host, peers)),
+        ]);
     }
-    let id = &one.id;
-    if one.vms_unknown as usize > shown {
-        problems.push(problem!(
-            VmInDoubt,
-            "evacuation {id}: {} in doubt; see `lifeboat vms --state unknown`",
-            vms(one.vms_unknown as usize)
-        ));
-    }
-    if one.vms_stuck > 0 {
-        problems.push(problem!(
-            VmsBlocked,
-            "evacuation {id}: {} blocked; see `lifeboat report {id}`",
-            vms(one.vms_stuck as usize)
-        ));
-    }
-    problems.extend(unseen_sources(one).iter().map(|it| it.about(format_args!("evacuation {id}"))));
-    if let (Some(left), Some(deadline)) = (time_left(one), one.deadline_ms)
-        && one.age_ms + left > deadline
-    {
-        problems.push(problem!(
-            DeadlineAtRisk,
-            "evacuation {id}: at the current rate it ends {} after its deadline; see \
-             `lifeboat report {id}`",
-            time(one.age_ms + left - deadline)
-        ));
-    }
-    problems
+    text(made)
 }
 
-fn is_heard(host: &HostInfo) -> bool {
-    matches!(host.state.as_str(), "alive" | "suspected")
+fn state_with_version(host: &HostInfo, peers: &PeerData) -> (String, Mood) {
+    match peers.incompatible_wire_versions.contains_key(&host.name) {
+        true => ("incompatible".to_owned(), Mood::Bad),
+        false => state_of(host),
+    }
 }
 
 fn hosts(hosts: &[HostInfo], peers: &PeerData) -> String {
@@ -311,11 +203,8 @@ fn sheet_of_hosts(hosts: &[HostInfo], peers: &PeerData) -> Sheet {
         ">age",
     ]);
     for host in hosts {
-        let (state, mood) = match peers.incompatible_wire_versions.contains_key(&host.name) {
-            true => ("incompatible".to_owned(), Mood::Bad),
-            false => state_of(host),
-        };
-        let known = |text: String| if is_heard(host) { text } else { "-".to_owned() };
+        let (state, mood) = state_with_version(host, peers);
+        let known = |text: String| if host.is_heard() { text } else { "-".to_owned() };
         let idle = percent(u64::from(host.cpu_free_permille), 1000);
         let stuck = if host.vms_stuck == 0 { Mood::Plain } else { Mood::Warning };
         made.add_row(vec![
@@ -352,7 +241,7 @@ fn state_of(host: &HostInfo) -> (String, Mood) {
         "suspected" | "unseen" | "left" => Mood::Warning,
         _ => Mood::Bad,
     };
-    if !is_heard(host) {
+    if !host.is_heard() {
         return (state_label(&host.state).to_owned(), mood);
     }
     match (host.hypervisor_up, host.takes_arrivals) {
@@ -465,6 +354,8 @@ fn sheet_of_evacuations(evacuations: &[&EvacuationInfo]) -> Sheet {
 
 #[cfg(test)]
 mod tests {
+    use lifeboat_protocol::codes::Code;
+
     use super::*;
     use crate::api::samples::{self, evacuation, host, link, status, vm};
     use crate::api::{DoubleInfo, IssuerInfo, SenderInfo, VmInfo};
@@ -519,8 +410,8 @@ mod tests {
             "web on b1 is in doubt: a2 does not say",
             "hot may never leave a2: it does not converge",
             "1 VM blocked",
-            "2 VMs remaining at the last report: a2",
             "ends 30s after its deadline",
+            "2 VMs remaining at the last report: a2",
         ];
         assert_eq!(found.len(), expect.len(), "{text}");
         let read = found.iter().map(|line| crate::api::compat::problem(line));
@@ -535,8 +426,8 @@ mod tests {
                 Code::HostUnreachable,
                 Code::VmDuplicate,
                 Code::VmsBlocked,
-                Code::HostUnreachable,
-                Code::DeadlineAtRisk
+                Code::DeadlineAtRisk,
+                Code::HostUnreachable
             ]
         );
         for (found, expect) in found.iter().zip(expect) {

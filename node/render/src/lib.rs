@@ -4,8 +4,11 @@
 #![allow(missing_docs)]
 
 pub mod bars;
+pub mod differences;
 pub mod failover;
+pub mod findings;
 pub mod operations;
+pub mod present;
 pub mod problems;
 pub mod replicas;
 pub mod survival;

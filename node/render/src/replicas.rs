@@ -33,6 +33,16 @@ impl Trouble {
         Self::of_rounds(one).or(failed.map(Self::of_test))
     }
 
+    /// Why a VM must not start on this host.
+    pub fn of_fence(vm: &str, fence: &crate::api::owners::Fence) -> Self {
+        let (what, fix) = fence.explain(&legible::name(vm));
+        Self {
+            code: fence.code().name().to_owned(),
+            what: legible::name(&what),
+            fix: legible::name(&fix),
+        }
+    }
+
     fn of_test(test: &LastTest) -> Self {
         let (what, fix) = test.failure();
         Self { code: Code::TestFailed.name().to_owned(), what, fix: fix.to_owned() }

@@ -22,15 +22,31 @@ pub fn section(survival: &Survival, in_full: bool) -> String {
     if survival.vms.is_empty() {
         return String::new();
     }
+    let mut parts = vec![sites(survival)];
+    parts.extend(in_full.then(|| format!("\n{}", of_vms(survival))));
+    let mut steps = steps(survival);
+    if !in_full && steps.len() > STEPS_SHOWN {
+        steps.splice(STEPS_SHOWN.., ["`lifeboat doctor --verbose` lists more.".to_owned()]);
+    }
+    format!("\nSURVIVAL\n{}\n", [parts, steps].concat().join("\n"))
+}
+
+/// The verdict for each site and disaster.
+pub fn sites(survival: &Survival) -> String {
     let mut sites =
         table(&["SITE", "IF NOW", "VERDICT", "VMS THAT SURVIVE", "DATA LOST", "TIME TO SERVICE"]);
     for one in &survival.sites {
         for (disaster, fate) in
             [("power fails", &one.power_failure), ("site is lost", &one.site_loss)]
         {
-            let SiteFate { level, surviving_vms, data_loss_s, time_to_service_ms } = *fate;
+            let SiteFate { level, surviving_vms, unknown_vms, data_loss_s, time_to_service_ms } =
+                *fate;
             let figures = [
-                format!("{surviving_vms} of {}", one.vms),
+                match unknown_vms {
+                    0 => format!("{surviving_vms} of {}", one.vms),
+                    _ if unknown_vms == one.vms => "-".into(),
+                    _ => format!("{surviving_vms} of {}, {unknown_vms} unknown", one.vms),
+                },
                 figure(data_loss_s.map(data_loss), surviving_vms > 0),
                 figure(time_to_service_ms.map(time), surviving_vms > 0),
             ];
@@ -39,13 +55,7 @@ pub fn section(survival: &Survival, in_full: bool) -> String {
             sites.add_row(Vec::from_iter(start.into_iter().chain(figures.map(Cell::new))));
         }
     }
-    let mut parts = vec![text(sites)];
-    parts.extend(in_full.then(|| format!("\n{}", of_vms(survival))));
-    let mut steps = steps(survival);
-    if !in_full && steps.len() > STEPS_SHOWN {
-        steps.splice(STEPS_SHOWN.., ["`lifeboat doctor` lists more.".to_owned()]);
-    }
-    format!("\nSURVIVAL\n{}\n", [parts, steps].concat().join("\n"))
+    text(sites)
 }
 
 fn of_vms(survival: &Survival) -> String {

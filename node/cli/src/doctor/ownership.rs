@@ -62,15 +62,20 @@ impl Ownership {
             let (name, host, awaited) = (legible::name(name), legible::name(host), hosts(awaited));
             let _ = writeln!(out, "{name} on {host}: after a boot it would wait for {awaited}");
         }
-        if !self.older_hosts.is_empty() {
-            let _ = writeln!(
-                out,
-                "An earlier release runs on {}, and holds and recovers VMs by its own rules.\n\
-                 These guarantees apply only once the last host is upgraded:\n  - {}",
-                hosts(&self.older_hosts),
-                self.pending_guarantees.join("\n  - ")
-            );
-        }
+        out += &self.older_releases();
         if out.is_empty() { out } else { format!("\nOWNERSHIP\n{out}") }
+    }
+
+    /// Empty if every host keeps ownership records.
+    pub(super) fn older_releases(&self) -> String {
+        if self.older_hosts.is_empty() {
+            return String::new();
+        }
+        format!(
+            "An earlier release runs on {}, and holds and recovers VMs by its own rules.\n\
+             These guarantees apply only once the last host is upgraded:\n  - {}\n",
+            hosts(&self.older_hosts),
+            self.pending_guarantees.join("\n  - ")
+        )
     }
 }

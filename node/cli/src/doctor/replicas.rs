@@ -19,8 +19,8 @@ pub(super) fn warning(Trouble { code, what, fix }: Trouble) -> Finding {
     Finding::warning(&code, what, fix)
 }
 
-fn of_replica(one: &ReplicaInfo) -> Vec<Finding> {
-    let long_job = one.long_job_s.map(|seconds| {
+pub(super) fn long_job(one: &ReplicaInfo) -> Option<Finding> {
+    one.long_job_s.map(|seconds| {
         Finding::warning(
             Code::ReplicationJobLong.name(),
             format!(
@@ -29,8 +29,11 @@ fn of_replica(one: &ReplicaInfo) -> Vec<Finding> {
             ),
             "give replication more bandwidth, leave out a busy disk, or free space beside the VM's disks; see `lifeboat policy` if its changes are not tracked",
         )
-    });
-    Trouble::of(one).map(warning).into_iter().chain(long_job).collect()
+    })
+}
+
+fn of_replica(one: &ReplicaInfo) -> Vec<Finding> {
+    Trouble::of(one).map(warning).into_iter().chain(long_job(one)).collect()
 }
 
 /// `hook`: where libvirt looks for the gate's script. `None` on a host without libvirt.

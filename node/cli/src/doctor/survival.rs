@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::{
     api::compat::is_unknown_op,
+    api::present::Present,
     api::survival::{Level, Survival},
     connect::Daemon,
     failure::Failure,
@@ -15,23 +16,31 @@ use crate::{
 
 const WITHIN: Duration = Duration::from_secs(300);
 
-/// `Ok(None)` from a daemon of an earlier release.
-pub(super) async fn take(daemon: &Daemon) -> Result<Option<Survival>, Problem> {
-    match overview::survival(daemon, WITHIN, true).await {
+/// The verdict is `Ok(None)` from a daemon of an earlier release.
+pub(super) async fn take(daemon: &Daemon) -> (Option<Present>, Result<Option<Survival>, Problem>) {
+    let (present, verdict) = overview::present_and_verdict(daemon, WITHIN, true).await;
+    let verdict = match verdict {
         Err(Failure::Refused(why)) if is_unknown_op(&why) => Ok(None),
         answer => answer.map(Some).map_err(|why| why.problem()),
-    }
+    };
+    (present, verdict)
 }
 
 /// The verdict for people, or why there is none.
 pub(super) fn section(taken: &Result<Option<Survival>, Problem>) -> String {
+    let verdict = taken.iter().flatten().map(|it| crate::render::survival::section(it, true));
+    missing(taken).unwrap_or_else(|| verdict.collect())
+}
+
+/// Why there is no verdict.
+pub(super) fn missing(taken: &Result<Option<Survival>, Problem>) -> Option<String> {
     let why = match taken {
-        Ok(Some(it)) if !it.evacuating => return crate::render::survival::section(it, true),
+        Ok(Some(it)) if !it.evacuating => return None,
         Ok(Some(_)) => "an evacuation is active",
         Ok(None) => "the daemon is of an earlier release",
         Err(_) => "the daemon gives no verdict",
     };
-    format!("Whether the VMs would survive was not checked, because {why}.")
+    Some(format!("Whether the VMs would survive was not checked, because {why}."))
 }
 
 /// Fails without a verdict, or if a protected VM of these sites or hosts, by default of any, could not be recovered.
@@ -53,7 +62,7 @@ pub(super) fn check(
         0 => Ok(()),
         count => Err(Failure::NotDone(problem!(
             NotRecoverable,
-            "{} would not survive the loss of a site; take the steps under SURVIVAL, and run `lifeboat doctor` again",
+            "{} would not survive the loss of a site; take the steps above, and run `lifeboat doctor` again",
             vms(count)
         ))),
     }

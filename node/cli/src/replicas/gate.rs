@@ -154,10 +154,5 @@ fn refusal(domain: &Domain, what: &str, why: &str) -> Failure {
 }
 
 pub(crate) fn fence_trouble(vm: &str, fence: &Fence) -> Trouble {
-    let (what, fix) = fence.explain(&legible::name(vm));
-    Trouble {
-        code: fence.code().name().to_owned(),
-        what: legible::name(&what),
-        fix: legible::name(&fix),
-    }
+    Trouble::of_fence(vm, fence)
 }

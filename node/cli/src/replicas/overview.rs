@@ -12,8 +12,10 @@ use serde::Serialize;
 use super::owners::conflicts;
 use crate::{
     api::{
+        compat::is_unknown_op,
         estimates::{EstimateRequest, EvacuationTime},
         owners::{Fence, OwnerRequest, Owners},
+        present::{Described, Present, PresentRequest},
         replicas::{ReplicaInfo, ReplicaRequest, Replicas},
         survival::{Survival, SurvivalRequest},
     },
@@ -61,6 +63,31 @@ pub(crate) async fn survival(
 ) -> Result<Survival, Failure> {
     let request = SurvivalRequest::Survival { wait_ms: wait.as_millis() as u64, fresh };
     daemon.call(&request, 2 * wait).await
+}
+
+/// The daemon's description of the present. The arguments are those of [`survival`].
+pub(crate) async fn described(
+    daemon: &Daemon,
+    wait: Duration,
+    fresh: bool,
+) -> Result<Described, Failure> {
+    let request = PresentRequest::Present { wait_ms: wait.as_millis() as u64, fresh };
+    daemon.call(&request, wait + PATIENT).await
+}
+
+/// The same with its verdict. A daemon of an earlier release has only the verdict.
+pub(crate) async fn present_and_verdict(
+    daemon: &Daemon,
+    wait: Duration,
+    fresh: bool,
+) -> (Option<Present>, Result<Survival, Failure>) {
+    match described(daemon, wait, fresh).await {
+        Ok(it) => (Some(it.present), it.survival.map_err(Failure::NotDone)),
+        Err(Failure::Refused(why)) if is_unknown_op(&why) => {
+            (None, survival(daemon, wait, fresh).await)
+        }
+        Err(why) => (None, Err(why)),
+    }
 }
 
 impl Overview {

@@ -10,6 +10,8 @@ use crate::{
         failover::{FailoverRequest, Failovers},
         operations::OperationInfo,
         owners::Fence,
+        peer_data::Reachability,
+        present::Present,
         survival::Survival,
     },
     connect::Daemon,
@@ -22,7 +24,7 @@ use crate::{
     },
     replicas::{
         gate::fence_trouble,
-        overview::{Overview, survival},
+        overview::{Overview, present_and_verdict},
     },
 };
 
@@ -39,6 +41,8 @@ pub(super) struct Standby {
     /// The VMs of this host that wait for another site's answer.
     held_vms: Vec<String>,
     pub(super) operations: Vec<OperationInfo>,
+    /// Null if the daemon has not answered in time, or is of an earlier release.
+    present: Option<Present>,
     /// Null if the daemon has not answered in time.
     pub(super) survival: Option<Survival>,
     /// Null if the daemon has not answered in time.
@@ -50,10 +54,10 @@ pub(super) struct Standby {
 impl Standby {
     pub(super) async fn take(daemon: &Daemon, gate: Option<Gate>) -> Self {
         let request = FailoverRequest::Failover { tests_agents: false, always: false };
-        let (mut overview, operations, survival, failover) = tokio::join!(
+        let (mut overview, operations, (present, survival), failover) = tokio::join!(
             Overview::take(daemon, PATIENCE),
             super::operations::take(daemon),
-            survival(daemon, PATIENCE, false),
+            present_and_verdict(daemon, PATIENCE, false),
             daemon.call(&request, FAILOVER_WITHIN)
         );
         overview
@@ -61,7 +65,8 @@ impl Standby {
             .extend(crate::connect::is_unanswered(&operations).then_some("operations"));
         let operations = operations.unwrap_or_default();
         let mut fences = overview.fences(gate.as_ref());
-        let of_fences = fences.iter().map(|(vm, fence)| fence_trouble(vm, fence).into());
+        let lasting = fences.iter().filter(|(_, it)| !matches!(it, Fence::Migrating(_)));
+        let of_fences = lasting.map(|(vm, fence)| fence_trouble(vm, fence).into());
         let problems = super::operations::problems(&operations)
             .chain(of_fences)
             .chain(overview.problems())
@@ -71,6 +76,7 @@ impl Standby {
             overview,
             held_vms: fences.into_keys().collect(),
             operations,
+            present,
             survival: survival.ok(),
             failover: failover.ok(),
             problems,
@@ -80,7 +86,7 @@ impl Standby {
     /// What to do about a host that does not answer.
     pub(super) fn remedy(&self, host: &HostInfo) -> String {
         let count = self.overview.recoverable_from(&host.name).len();
-        match count == 0 || super::is_heard(host) {
+        match count == 0 || host.is_heard() {
             true => "run `lifeboat doctor` there".to_owned(),
             false => format!(
                 "if it is lost, power it off and recover {} with `lifeboat recover --from {}`",

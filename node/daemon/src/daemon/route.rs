@@ -34,6 +34,7 @@ impl Daemon {
             Command::Policy(request) => self.checks.answer_policy(&self.node, request),
             Command::Estimates(request) => self.estimates.answer(request, &self.node, &self.config),
             Command::Survival(request) => self.services.answer_survival(request),
+            Command::Present(request) => self.services.answer_present(request),
             Command::Membership(request) => {
                 self.membership.answer(request, caller, &self.node, &self.config)
             }

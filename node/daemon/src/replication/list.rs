@@ -19,8 +19,6 @@ use crate::{
 };
 
 const LISTED_WITHIN: Duration = Duration::from_secs(3);
-/// What a recovery point may be older than two intervals, so that a short interval raises no false alarm.
-const GRACE_S: u64 = 60;
 
 /// By host.
 pub(crate) type Reports = BTreeMap<String, Report>;
@@ -199,5 +197,5 @@ fn damage(replica: &Replica) -> Option<Problem> {
 }
 
 fn is_overdue(age_s: u64, every_s: u64) -> bool {
-    age_s > every_s.saturating_mul(2).saturating_add(GRACE_S)
+    age_s > ReplicaInfo::overdue_after_s(every_s)
 }

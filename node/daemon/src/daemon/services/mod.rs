@@ -11,6 +11,7 @@ mod memo;
 mod monitoring;
 mod observer;
 mod power;
+mod present;
 mod protect;
 mod rebuild;
 mod routes;
@@ -27,7 +28,7 @@ use tokio::{
 
 use super::reply::{Reply, later};
 use crate::{
-    api::survival::SurvivalRequest,
+    api::{present::PresentRequest, survival::SurvivalRequest},
     config::{Config, services::ServiceSettings},
     drivers::{
         background::Background,
@@ -90,6 +91,13 @@ impl Services {
     /// Answers whether the VMs would survive.
     pub(super) fn answer_survival(&self, request: SurvivalRequest) -> Reply {
         later(survival::answer(Arc::clone(&self.context), request))
+    }
+
+    /// Describes the present.
+    pub(super) fn answer_present(&self, request: PresentRequest) -> Reply {
+        let config = self.reloads.borrow();
+        let gate = crate::gate::Gate::new(&config.state_dir, &config.run_dir);
+        later(present::answer(Arc::clone(&self.context), gate, request))
     }
 
     /// How long this host can still run. `configured_ms`: `host.runtime`.

@@ -2,7 +2,9 @@
 
 mod adjust;
 mod at_risk;
+mod away;
 mod failed_restarts;
+mod journey;
 mod restore;
 mod restored;
 pub(super) mod select;
@@ -29,10 +31,16 @@ use crate::{
 impl Handler<'_> {
     pub(super) fn steer(&mut self, request: SteeringRequest) -> Reply {
         match request {
-            SteeringRequest::Restore { id, dry_run } => now(self.restore(id.as_deref(), dry_run)?),
-            SteeringRequest::RestoreAll { id, dry_run } => {
-                now(self.restore_all(id.as_deref(), dry_run)?)
+            SteeringRequest::Restore { id, dry_run } => {
+                let restore = self.restore(id.as_deref(), dry_run)?;
+                now(self.with_staying(restore))
             }
+            SteeringRequest::RestoreAll { id, dry_run } => {
+                let restore = self.restore_all(id.as_deref(), dry_run)?;
+                now(self.with_staying(restore))
+            }
+            SteeringRequest::RestoreAway { dry_run } => now(self.restore_away(dry_run)?),
+            SteeringRequest::Whereabouts {} => now(self.whereabouts()),
             SteeringRequest::WayBack { vms } => self.check_way_back(vms),
             SteeringRequest::StaleDefinitions { id } => self.stale_definitions(&id),
             SteeringRequest::Unconcluded { id } => self.unconcluded(&id),

@@ -25,19 +25,7 @@ impl Handler<'_> {
     pub(super) fn restore(&mut self, id: Option<&str>, dry_run: bool) -> Result<Restore, Refusal> {
         let views = self.node.evacuations_view(clock::now());
         let of = self.to_restore(id, &views)?;
-        let twins = self.twins(of);
-        let is_busy = |view: &&EvacuationView| {
-            view.state == State::Active && view.vms_left > 0 || self.has_moves(view)
-        };
-        if let Some(busy) = views.iter().filter(|view| twins.contains(&view.id)).find(is_busy) {
-            return Err(Refusal::not_now(format!(
-                "evacuation {0} is still migrating VMs; wait for it, or run `lifeboat cancel {0}` \
-                 and wait for the migrations in progress",
-                busy.id
-            )));
-        }
-        let drains = |id: &EvacuationId| self.node.goes_on(*id);
-        let cancels: Vec<EvacuationId> = twins.into_iter().filter(drains).collect();
+        let cancels = self.reopening(self.twins(of), &views)?;
         let index = views.iter().position(|view| view.id == of).expect("it is one of them");
         let (vms, missing) = self.returning(&views[index], &views[index..]);
         let terms = self.way_back(&vms, &cancels)?;
@@ -52,11 +40,31 @@ impl Handler<'_> {
             of: Some(of.to_string()),
             more_ids: Vec::new(),
             has_others: false,
+            staying: Vec::new(),
             cancels: cancels.iter().map(ToString::to_string).collect(),
             vms,
             missing,
             id: started.map(|id| id.to_string()),
         })
+    }
+
+    /// Those of these evacuations that must be cancelled before their VMs can return.
+    pub(super) fn reopening(
+        &self,
+        ids: Vec<EvacuationId>,
+        views: &[EvacuationView],
+    ) -> Result<Vec<EvacuationId>, Refusal> {
+        let is_busy = |view: &&EvacuationView| {
+            view.state == State::Active && view.vms_left > 0 || self.has_moves(view)
+        };
+        if let Some(busy) = views.iter().filter(|view| ids.contains(&view.id)).find(is_busy) {
+            return Err(Refusal::not_now(format!(
+                "evacuation {0} is still migrating VMs; wait for it, or run `lifeboat cancel {0}` \
+                 and wait for the migrations in progress",
+                busy.id
+            )));
+        }
+        Ok(ids.into_iter().filter(|id| self.node.goes_on(*id)).collect())
     }
 
     pub(super) fn restore_all(
@@ -124,7 +132,7 @@ impl Handler<'_> {
     }
 
     /// A VM's original host, or if that has been removed, a reachable one of its site. The VM is on `at` now.
-    fn home(&self, original: &str, at: &str) -> String {
+    pub(super) fn home(&self, original: &str, at: &str) -> String {
         let is_removed = self.node.directory().site_of(NodeId::of(original)).is_none();
         let site = self.former.iter().find(|(name, _)| is_removed && name == original);
         let successor = site.and_then(|(_, site)| self.node.successor(clock::now(), site, at));
@@ -149,7 +157,7 @@ impl Handler<'_> {
     }
 
     /// An evacuation, and those that were merged with it.
-    fn twins(&self, of: EvacuationId) -> Vec<EvacuationId> {
+    pub(super) fn twins(&self, of: EvacuationId) -> Vec<EvacuationId> {
         let movers = self.node.movers(of);
         let all = self.node.evacuation_records().map(|record| record.id);
         all.filter(|id| self.node.movers(*id).iter().any(|one| movers.contains(one))).collect()
@@ -211,7 +219,11 @@ impl Handler<'_> {
         self.node.evacuation_records().find(|record| record.id == id)
     }
 
-    fn way_back(&self, vms: &[Returning], cancels: &[EvacuationId]) -> Result<Terms, Refusal> {
+    pub(super) fn way_back(
+        &self,
+        vms: &[Returning],
+        cancels: &[EvacuationId],
+    ) -> Result<Terms, Refusal> {
         let from_hosts: BTreeSet<NodeId> = vms.iter().map(|vm| NodeId::of(&vm.from)).collect();
         let to: BTreeSet<SiteId> =
             vms.iter().filter_map(|vm| self.node.directory().site_of(NodeId::of(&vm.to))).collect();
@@ -237,7 +249,7 @@ impl Handler<'_> {
     }
 
     /// Starts the return, unless it is under way already.
-    fn start_return(
+    pub(super) fn start_return(
         &mut self,
         selection: Selection,
         terms: Terms,
@@ -264,7 +276,10 @@ impl Handler<'_> {
 
 /// Chooses one listing of each VM, given the hosts where they last `arrived`. The two ends of a migration report
 /// at different times, and its source may still have a definition.
-fn locate(mut listed: Vec<VmView>, arrived: &BTreeMap<VmId, String>) -> BTreeMap<VmId, VmView> {
+pub(super) fn locate(
+    mut listed: Vec<VmView>,
+    arrived: &BTreeMap<VmId, String>,
+) -> BTreeMap<VmId, VmView> {
     let has_arrived = |one: &VmView| arrived.get(&one.vm.vm.id) == Some(&one.host);
     listed.retain(|one| match one.vm.state {
         VmState::Arriving => has_arrived(one),

@@ -42,8 +42,8 @@ impl Handler<'_> {
                 self.returning(&views[of], &views[of..])
             }
             Selection::Returning(homes) => {
-                let mut recovered = self.recovered();
-                (homes.iter().filter_map(|(vm, _)| recovered.remove(vm)).collect(), Vec::new())
+                let mut away = self.away(views);
+                (homes.iter().filter_map(|(vm, _)| away.remove(vm)).collect(), Vec::new())
             }
             _ => return None,
         };

@@ -82,7 +82,7 @@ pub(in crate::daemon) fn descriptions(node: &Node) -> BTreeMap<String, String> {
             let given = given.map(|(flag, list)| format!("{flag} {}", list.join(",")));
             Some(given.collect::<Vec<_>>().join(" "))
         }
-        Selection::Returning(_) => Some("restore of recovered VMs".into()),
+        Selection::Returning(_) => Some("restore of VMs that were away".into()),
         Selection::MovedBy(movers) => movers.last().map(|id| format!("restore of {id}")),
         _ => None,
     };

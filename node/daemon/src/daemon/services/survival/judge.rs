@@ -35,11 +35,11 @@ const LOSSES: [&str; 5] =
     ["state-lost", "disk-missing", "media-missing", "definition-outdated", "disks-differ-in-age"];
 
 /// What is known without a check.
-pub(super) struct Cluster {
-    pub(super) hosts: Vec<HostInfo>,
-    pub(super) vms: Vec<VmInfo>,
-    pub(super) replicas: Replicas,
-    pub(super) failovers: Vec<FailoverVm>,
+pub(in crate::daemon::services) struct Cluster {
+    pub(in crate::daemon::services) hosts: Vec<HostInfo>,
+    pub(in crate::daemon::services) vms: Vec<VmInfo>,
+    pub(in crate::daemon::services) replicas: Replicas,
+    pub(in crate::daemon::services) failovers: Vec<FailoverVm>,
 }
 
 /// The plans for one site, or why there is none.
@@ -61,8 +61,10 @@ struct Facts<'a> {
     /// The time since that was planned.
     checked_s: u64,
     replica: Option<&'a ReplicaInfo>,
-    /// Whether it is meant to have no replica.
+    /// Whether the operator has pinned or unprotected it.
     is_left_out: bool,
+    /// Whether other VMs of its site have replicas, or are to get them.
+    is_site_protecting: bool,
     failover: Option<&'a FailoverVm>,
 }
 
@@ -138,9 +140,8 @@ impl Cluster {
                     .and_then(|_| planned.get(id).copied().ok_or(Problem::other(new))),
                 checked_s: age_s,
                 replica: replicas.get(id).copied(),
-                is_left_out: is_pinned
-                    || !protecting.contains(site)
-                    || self.replicas.unprotected.contains(id),
+                is_left_out: is_pinned || self.replicas.unprotected.contains(id),
+                is_site_protecting: protecting.contains(site),
                 failover: failovers.get(id).copied(),
             };
             vms.push(facts.judge(id, site));
@@ -159,7 +160,8 @@ impl Cluster {
             let site_loss = summarise(own().map(|it| &it.site_loss));
             SiteSurvival { site: site.clone(), vms: own().count(), power_failure, site_loss }
         });
-        Survival { evacuating: false, sites: sites.collect(), vms }
+        let pending = checks.is_empty() && !vms.is_empty();
+        Survival { evacuating: false, pending, sites: sites.collect(), vms }
     }
 }
 
@@ -210,6 +212,7 @@ fn summarise<'a>(all: impl Iterator<Item = &'a Fate> + Clone) -> SiteFate {
         surviving.clone().map(figure).collect::<Option<Vec<_>>>()?.into_iter().max()
     };
     SiteFate {
+        unknown_vms: all.clone().filter(|it| it.outcome == Outcome::Unknown).count(),
         level: all.map(|it| it.level).max().unwrap_or(Level::Unknown),
         surviving_vms: surviving.clone().count(),
         data_loss_s: worst(|it| it.data_loss_s),
@@ -274,6 +277,7 @@ impl Facts<'_> {
             site: site.into(),
             unprotected: self.replica.is_none()
                 && !self.is_left_out
+                && self.is_site_protecting
                 && site_loss.outcome == Outcome::Lost,
             rpo_missed: self.replica.is_some_and(|it| it.overdue),
             test_due: self.recovery.as_ref().is_ok_and(|it| self.test_problem(it).is_some()),
@@ -329,7 +333,7 @@ impl Facts<'_> {
         let no_battery = battery.is_none().then(|| {
             problem!(
                 RuntimeUnknown,
-                "the runtime of its host's battery is unknown; set [power] ups or [host] runtime"
+                "the runtime of its host's battery is unknown; set power.ups, or give it as in `lifeboat config set host.runtime=15m`"
             )
         });
         let assumed = self.is_link_assumed.then(|| {
@@ -595,7 +599,7 @@ mod tests {
                     (_, _, it.cluster.replicas.replicas) =
                         (it.block(), it.plans.truncate(1), vec![])
                 },
-                "good -, accepted vm-unprotected",
+                "good -, warning vm-unprotected",
             ),
             (|it| drop(it.plans.remove(0)), "good -, unknown vm-unchecked"),
             (|it| it.escapes.vms[0].battery_ms = None, "unknown runtime-unknown, good -"),

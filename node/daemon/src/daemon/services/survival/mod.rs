@@ -19,7 +19,8 @@ use tokio::{
     time::{Instant, sleep_until, timeout_at},
 };
 
-use self::judge::{Checked, Cluster};
+use self::judge::Checked;
+pub(super) use self::judge::Cluster;
 use super::{
     client::{Client, View},
     context::Context,
@@ -72,7 +73,7 @@ pub(super) async fn verdict(
     context: &Arc<Context>,
     question: Question,
 ) -> anyhow::Result<Survival> {
-    let (asked, Question { wait, is_fresh }) = (Instant::now(), question);
+    let asked = Instant::now();
     let (view, daemon) = (context.daemon.view().await?, &context.daemon);
     if is_evacuating(&view) {
         return Ok(Survival { evacuating: true, ..Survival::default() });
@@ -84,6 +85,16 @@ pub(super) async fn verdict(
         daemon.ask_within(&failovers, LONGEST),
     )?;
     let cluster = Cluster { hosts: view.status.hosts, vms, replicas, failovers };
+    Ok(of_cluster(context, &cluster, asked, question).await)
+}
+
+/// The verdict on a cluster that was listed since `asked`.
+pub(super) async fn of_cluster(
+    context: &Arc<Context>,
+    cluster: &Cluster,
+    asked: Instant,
+    Question { wait, is_fresh }: Question,
+) -> Survival {
     let (outline, mut results) = (cluster.outline(), context.verdicts.last.subscribe());
     let counts = |it: &Arc<Checks>| {
         it.outline == outline
@@ -93,7 +104,7 @@ pub(super) async fn verdict(
     let checks = loop {
         let last = results.borrow_and_update().clone().filter(counts);
         if last.as_ref().is_none_or(|it| it.ended.elapsed() > REPEATED_AFTER) {
-            start(context, &cluster, is_fresh);
+            start(context, cluster, is_fresh);
         }
         if last.is_some() || timeout_at(asked + wait.min(LONGEST), results.changed()).await.is_err()
         {
@@ -101,7 +112,7 @@ pub(super) async fn verdict(
         }
     };
     let age_s = checks.as_ref().map_or(0, |it| milliseconds(it.began.elapsed()) / 1000);
-    Ok(cluster.judge(checks.as_ref().map_or(&BTreeMap::new(), |it| &it.sites), age_s))
+    cluster.judge(checks.as_ref().map_or(&BTreeMap::new(), |it| &it.sites), age_s)
 }
 
 fn is_evacuating(view: &View) -> bool {

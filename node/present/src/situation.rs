@@ -1,0 +1,242 @@
+//! Says in a headline and a sentence how the cluster is.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lifeboat_protocol::codes::Code;
+
+use crate::{
+    Facts,
+    api::{
+        peer_data::Reachability,
+        present::{Cause, Protection, Severity, Situation, Task, TaskKind, Vm, VmState},
+        survival::{Level, Outcome},
+    },
+    outage::Outage,
+    render::{
+        replicas::span,
+        words::{time, vms},
+    },
+    rows::Row,
+    vms_that,
+};
+
+type Judged = (Situation, String, String);
+
+pub(crate) fn judge(
+    facts: &Facts,
+    rows: &[Row<'_>],
+    outages: &[Outage],
+    causes: &[Cause],
+    tasks: &[Task],
+) -> (Situation, Severity, String, String) {
+    let (situation, headline, summary) = (conflict(rows))
+        .or_else(|| recovering(tasks))
+        .or_else(|| outage(outages))
+        .or_else(|| migrating(tasks))
+        .or_else(|| away(facts, rows))
+        .unwrap_or_else(|| in_peace(facts, rows, outages, causes));
+    let least = match situation {
+        Situation::Conflict | Situation::AtRisk => Severity::Bad,
+        Situation::Unprotected | Situation::NeedsAttention => Severity::Warning,
+        Situation::Prepared => Severity::Good,
+        _ => Severity::Neutral,
+    };
+    (situation, causes.iter().map(|it| it.level).fold(least, Severity::max), headline, summary)
+}
+
+fn count(rows: &[Row<'_>], is: impl Fn(&Row<'_>) -> bool) -> usize {
+    rows.iter().filter(|it| is(it)).count()
+}
+
+fn conflict(rows: &[Row<'_>]) -> Option<Judged> {
+    let number = Some(count(rows, |it| it.vm.state == VmState::Conflict)).filter(|it| *it > 0)?;
+    let summary = format!(
+        "{} claimed by several hosts, which can corrupt data. Choose one instance of each.",
+        vms_that(number, "is", "are")
+    );
+    Some((Situation::Conflict, "VMs are in conflict".into(), summary))
+}
+
+/// The progress of the active tasks of these kinds.
+fn progress(tasks: &[Task], kinds: &[TaskKind]) -> Option<String> {
+    let active = tasks.iter().filter(|it| kinds.contains(&it.kind) && !it.state.has_ended());
+    let sentences = active.map(|task| {
+        let Task { title, vms_done: done, .. } = task;
+        let total = task.vms_total.map_or(vms(*done), |all| format!("{done} of {}", vms(all)));
+        let left = task.time_left_ms.map(|ms| format!(", with about {} left", time(ms)));
+        format!("{title} has finished {total}{}.", left.unwrap_or_default())
+    });
+    sentences.reduce(|all, one| all + " " + &one)
+}
+
+fn recovering(tasks: &[Task]) -> Option<Judged> {
+    let summary = progress(tasks, &[TaskKind::Recovery, TaskKind::Replacement])?;
+    Some((Situation::Recovering, "Recovering".into(), summary))
+}
+
+fn outage(outages: &[Outage]) -> Option<Judged> {
+    let with_vms = outages.iter().filter(|it| it.has_vms);
+    let headline = with_vms.clone().next()?.headline.clone();
+    Some((Situation::Outage, headline, Vec::from_iter(with_vms.map(|it| &*it.summary)).join(" ")))
+}
+
+fn migrating(tasks: &[Task]) -> Option<Judged> {
+    let summary = progress(tasks, &[TaskKind::Evacuation, TaskKind::Restore])?;
+    let is_evacuating = progress(tasks, &[TaskKind::Evacuation]).is_some();
+    let headline = if is_evacuating { "Evacuating" } else { "Restoring" };
+    Some((Situation::Migrating, headline.into(), summary))
+}
+
+/// "site b", or the hosts if `as_hosts`.
+fn places<'a>(facts: &Facts, hosts: impl Iterator<Item = &'a String>, as_hosts: bool) -> String {
+    let name = |host: &String| match facts.host(host).filter(|_| !as_hosts) {
+        Some(known) => format!("site {}", known.site),
+        None => format!("host {host}"),
+    };
+    Vec::from_iter(BTreeSet::from_iter(hosts.map(name))).join(" and ")
+}
+
+fn away(facts: &Facts, rows: &[Row<'_>]) -> Option<Judged> {
+    let away = Vec::from_iter(rows.iter().map(|it| &it.vm).filter(|it| it.home.is_some()));
+    let homes = || away.iter().flat_map(|it| &it.home);
+    homes().next()?;
+    let site = |host: &String| facts.host(host).map(|it| &it.site);
+    let is_within_site = away.iter().all(|it| it.home.as_ref().and_then(site) == it.site.as_ref());
+    let at = |vms: &[&Vm]| places(facts, vms.iter().map(|it| &it.host), is_within_site);
+    // The last recovery of each VM.
+    let recoveries = BTreeMap::from_iter(facts.peers.recoveries.iter().map(|it| (&it.id, it)));
+    let (recovered, migrated): (Vec<&Vm>, Vec<&Vm>) =
+        away.iter().partition(|it| facts.whereabouts.recovered.contains(&it.id));
+    let mut sentences = Vec::new();
+    if !recovered.is_empty() {
+        let ages = recovered.iter().filter_map(|it| recoveries.get(&it.id)?.data_age_ms);
+        let loss = ages.max().map_or("from shared storage".into(), |ms| {
+            format!("and lost up to {} of data", span(ms.div_ceil(1000)))
+        });
+        let subject = vms_that(recovered.len(), "was", "were");
+        sentences.push(format!("{subject} recovered at {}, {loss}.", at(&recovered)));
+    }
+    if !migrated.is_empty() {
+        let subject = vms_that(migrated.len(), "has", "have");
+        sentences.push(format!("{subject} migrated to {}.", at(&migrated)));
+    }
+    let (them, silent) = (
+        if away.len() == 1 { "it" } else { "them" },
+        Vec::from_iter(homes().filter(|it| facts.host(it).is_some() && !facts.is_heard(it))),
+    );
+    let drained = facts.status.hosts.iter().filter(|it| facts.is_drained(it)).map(|it| &it.name);
+    if let Some(hosts) = drained.cloned().reduce(|all, one| all + ", " + &one) {
+        sentences.push(format!("These hosts are drained, and accept no VM: {hosts}."));
+    }
+    sentences.push(match silent.first() {
+        None => format!("To move {them} back, run `lifeboat restore --all`."),
+        Some(first) => {
+            let is_site =
+                facts.status.hosts.iter().all(|it| Some(&it.site) != site(first) || !it.is_heard());
+            let home = places(facts, silent.iter().copied(), !is_site);
+            format!("After the return of {home}, move {them} back with `lifeboat restore --all`.")
+        }
+    });
+    Some(match recovered.is_empty() {
+        true => (Situation::Away, "VMs are away from home".into(), sentences.join(" ")),
+        false => (Situation::Recovered, "VMs were recovered".into(), sentences.join(" ")),
+    })
+}
+
+fn in_peace(facts: &Facts, rows: &[Row<'_>], outages: &[Outage], causes: &[Cause]) -> Judged {
+    let with = |protection| count(rows, |it| it.vm.protection == protection);
+    let of_all = |number: usize| match rows.len() {
+        all if all == number => vms(all),
+        all => format!("{number} of {}", vms(all)),
+    };
+    let is_at_risk = |row: &Row<'_>| {
+        row.vm.level == Severity::Bad
+            && row.verdict.is_some_and(|it| it.worse().level == Level::Bad)
+    };
+    let unprotected = causes.iter().filter(|it| it.problem.code == Code::VmUnprotected);
+    let unprotected: usize = unprotected.map(|it| it.vms.len()).sum();
+    let has = |number| if number == 1 { "has" } else { "have" };
+    let is_listed =
+        facts.status.hosts.iter().all(|it| it.is_heard() && it.vms_told && it.hypervisor_up);
+
+    let (situation, headline, summary) =
+        match (count(rows, is_at_risk), with(Protection::FirstCopy)) {
+            _ if let Some(first) = outages.first() => {
+                (Situation::NeedsAttention, &*first.headline, first.summary.clone())
+            }
+            _ if rows.is_empty() && is_listed => {
+                (Situation::Empty, "No VMs", "No host has a VM.".into())
+            }
+            _ if rows.is_empty() => {
+                (Situation::Checking, "Checking", "Not every host has listed its VMs.".into())
+            }
+            (at_risk @ 1.., _) => (
+                Situation::AtRisk,
+                "VMs are at risk",
+                format!(
+                    "{} would not survive a power failure or the loss of a site.",
+                    of_all(at_risk)
+                ),
+            ),
+            _ if unprotected > 0 => (
+                Situation::Unprotected,
+                "VMs are unprotected",
+                format!("{} {} no replica.", of_all(unprotected), has(unprotected)),
+            ),
+            (_, copying @ 1..) => (
+                Situation::Unprotected,
+                "First copies are under way",
+                format!("{} {} no recovery point yet.", of_all(copying), has(copying)),
+            ),
+            _ if facts.is_checking() => {
+                let replicas = replicas(rows).map(|it| it + " ").unwrap_or_default();
+                let summary =
+                    format!("{replicas}The checks of {} have not finished.", vms(rows.len()));
+                (Situation::Checking, "Checking", summary)
+            }
+            _ if causes.is_empty() && rows.iter().all(is_prepared) => {
+                (Situation::Prepared, "Prepared", prepared(rows))
+            }
+            _ => {
+                let replicas = replicas(rows).map(|it| it + " ").unwrap_or_default();
+                let open = match causes.len() {
+                    0 => "No other site could take the VMs now; see `lifeboat doctor`.".into(),
+                    1 => "1 problem needs attention.".into(),
+                    number => format!("{number} problems need attention."),
+                };
+                (Situation::NeedsAttention, "Needs attention", replicas + &open)
+            }
+        };
+    (situation, headline.into(), summary)
+}
+
+fn is_prepared(row: &Row<'_>) -> bool {
+    row.verdict.is_some_and(|it| it.worse().level <= Level::Accepted)
+}
+
+fn replicas(rows: &[Row<'_>]) -> Option<String> {
+    let oldest = rows.iter().filter_map(|it| it.vm.data_age_s).max()?;
+    let number = count(rows, |it| it.vm.data_age_s.is_some());
+    let verb = if number == 1 { "has" } else { "have" };
+    Some(format!(
+        "{number} of {} {verb} a replica, with data up to {} old.",
+        vms(rows.len()),
+        span(oldest)
+    ))
+}
+
+fn prepared(rows: &[Row<'_>]) -> String {
+    let survives =
+        |row: &Row<'_>| row.verdict.is_some_and(|it| it.site_loss.outcome == Outcome::Recovers);
+    let (surviving, all) = (count(rows, survives), rows.len());
+    let oldest = rows.iter().filter_map(|it| it.vm.data_age_s).max();
+    let data = oldest.map(|age| format!(", with data up to {} old", span(age))).unwrap_or_default();
+    let chosen = format!("You have chosen to leave {} unprotected.", vms(all - surviving));
+    match surviving {
+        0 => chosen,
+        _ if surviving == all => format!("Every VM would survive the loss of its site{data}."),
+        _ => {
+            format!("{surviving} of {all} VMs would survive the loss of their site{data}. {chosen}")
+        }
+    }
+}
