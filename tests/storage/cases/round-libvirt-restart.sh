@@ -31,7 +31,7 @@ for command in sys.argv[1:]:
 PYTHON
 }
 
-# Leaves a job in QEMU of which libvirt has no record. A real crash also leaves the endless job that docs/limits.md describes.
+# Leaves a job in QEMU of which libvirt has no record. A real crash also leaves the endless job that docs/internals/behaviour/replication.md describes.
 forget_job() { on a1 sed -i '/<blockjobs/,/<\/blockjobs>/d; /<backups>/,/<\/backups>/d; /<job .*backup/d' /run/libvirt/qemu/db.xml; }
 
 byte=0

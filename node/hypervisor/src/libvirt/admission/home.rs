@@ -198,7 +198,7 @@ fn leave(
         findings.push(Finding::warning(
             "vm-managed",
             format!("{manager} manages it and will not know of the move, so its starts there are refused until the VM returns"),
-            "follow that manager's steps in managers.md",
+            "follow that manager's steps in storage.md",
         ));
     }
 }

@@ -99,7 +99,7 @@ pub(super) fn of(
         Finding::warning(
             "vm-managed",
             format!("{manager} manages it, but site {site} is not set up for a manager, so its shared storage does not leave with it"),
-            format!("run `lifeboat config set --site {site} manager.kind={word}`, and see managers.md"),
+            format!("run `lifeboat config set --site {site} manager.kind={word}`, and see storage.md"),
         )
     });
     Ok((ties, advice))

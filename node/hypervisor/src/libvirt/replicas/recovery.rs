@@ -240,7 +240,7 @@ fn plan(
         findings.push(Finding::blocker(
             "replica-damaged",
             problem,
-            "to use it anyway, see \"A damaged replica\" in recovery.md",
+            "to use it anyway, see \"A damaged replica\" in runbook.md",
         ));
     }
     let mut uses = admission::uses(host, connection, vm, Freshness::Now)?;
