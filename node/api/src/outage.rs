@@ -103,8 +103,21 @@ impl Outage {
             let lost = Vec::from_iter(lost).join(",");
             problem!(VmsStranded, "left behind on unreachable hosts, and running nowhere else: {vms}; make sure that those hosts are off, then run `lifeboat recover --from {lost}`, which boots those with a replica or shared storage")
         });
+        let is_in = |state: &str, host: &String| {
+            status.evacuations.iter().any(|it| it.state == state && it.sources.contains(host))
+        };
+        let draining = || self.power.iter().filter(|it| it.1.on_battery).map(|it| it.0);
+        let is_open =
+            |host: &String| status.hosts.iter().any(|it| it.name == *host && it.takes_arrivals);
+        let advice = if draining().any(|host| is_in("active", host)) {
+            "follow their evacuation with `lifeboat report --follow`"
+        } else if draining().all(|host| is_in("done", host) && !is_open(host)) {
+            "their evacuation has finished, so restore power or shut them down"
+        } else {
+            "restore power, or run `lifeboat evacuate`"
+        };
         let on_battery = others(|it| it.on_battery)
-            .map(|hosts| problem!(OnBattery, "on battery: {hosts}; follow their evacuation, or start one with `lifeboat evacuate`"));
+            .map(|hosts| problem!(OnBattery, "on battery: {hosts}; {advice}"));
         let unreadable = others(|it| it.ups_unavailable).map(|hosts| {
             problem!(UpsUnavailable, "a UPS cannot be read on {hosts}; run `lifeboat status` there")
         });

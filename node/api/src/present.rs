@@ -173,7 +173,7 @@ pub struct Task {
     /// Since its start.
     pub age_ms: u64,
     pub vms_done: usize,
-    /// Null while a host's VMs are not known, and for a cancelled evacuation.
+    /// Null while a host's VMs are not known, and for a cancelled or restored evacuation.
     pub vms_total: Option<usize>,
     pub time_left_ms: Option<u64>,
     /// Why it has failed or stalled. Once it has ended, this is history.
@@ -198,6 +198,8 @@ pub enum TaskState {
     Done,
     Failed,
     Cancelled,
+    /// An evacuation that a restore has undone.
+    Restored,
 }
 
 impl VmState {
@@ -227,6 +229,7 @@ impl TaskState {
             Self::Done => "done",
             Self::Failed => "failed",
             Self::Cancelled => "cancelled",
+            Self::Restored => "restored",
         }
     }
 }

@@ -98,8 +98,7 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
                     format!("{brief}\n{}", survival::missing(&survival).unwrap_or_default())
                 }
                 _ => {
-                    let summary =
-                        present.iter().map(|it| crate::render::present::summary(it) + "\n\n");
+                    let summary = present.iter().map(|it| format!("{}\n\n", it.summary));
                     String::from_iter(summary)
                         + &render(&diagnosis, &overview)
                         + "\n"

@@ -68,7 +68,7 @@ fn overview(now: &Present, FullStatus { status, peers }: &FullStatus, all: bool)
     let is_recent = |task: &&_| present::is_recent(task, SHOWN_FOR_MS);
     let tasks = Vec::from_iter(now.tasks.iter().filter(|it| all || is_recent(it)));
     let parts = [
-        present::summary(now),
+        now.summary.clone(),
         present::problems("PROBLEMS", &now.causes, all || is_verbose()),
         present::vms(&now.vms, all),
         section_of_hosts(status, peers, is_verbose()),

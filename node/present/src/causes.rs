@@ -92,7 +92,10 @@ pub(crate) fn find(facts: &Facts, outages: &[Outage], rows: &mut [Row<'_>]) -> V
         trouble.into_iter().for_each(|it| groups.add(Severity::Warning, &title(one), it));
     }
     causes.extend(unprotected.into_iter().chain(groups.causes()));
-    causes.iter_mut().for_each(|it| it.problem = it.problem.legible());
+    for cause in &mut causes {
+        cause.problem = cause.problem.legible();
+        cause.vms.sort();
+    }
     causes.sort_by_key(|it| Reverse(it.level));
     causes
 }
@@ -118,37 +121,43 @@ fn advise(facts: &Facts, row: &mut Row<'_>, worst: Option<(Severity, Problem)>) 
     let is_lost = row.verdict.is_some_and(|it| it.site_loss.outcome == Outcome::Lost);
     let is_good = row.verdict.is_some_and(|it| it.worse().level == Level::Good);
     let vm = &mut row.vm;
+    let is_waiting =
+        |problem: &Problem| matches!(problem.code, Code::HostUnreachable | Code::VmsStranded);
     vm.level = match &worst {
+        // The loss of another host is no emergency for a VM that runs.
+        Some((_, problem)) if is_waiting(problem) && vm.state != VmState::Unreachable => {
+            Severity::Warning
+        }
         Some((level, _)) => *level,
         None if is_good => Severity::Good,
         None => Severity::Neutral,
     };
-    let is_waiting =
-        |problem: &Problem| matches!(problem.code, Code::HostUnreachable | Code::VmsStranded);
     let step = |action: &str, detail: Problem| Some(Step { action: action.into(), detail });
     let home = vm.home.as_ref().filter(|_| vm.state != VmState::Migrating);
     vm.next_step = match (worst.map(|it| it.1.legible()), home) {
         (Some(it), _) if is_waiting(&it) && vm.state == VmState::Unreachable => {
             step(if is_lost { "bring its host back" } else { "recover it" }, it)
         }
-        (Some(it), _) if is_waiting(&it) => step("bring its replica's host back", it),
-        (Some(it), _) => step(&steps::action(&it), it),
+        (Some(it), None) if is_waiting(&it) => step("bring its replica's host back", it),
+        (Some(it), _) if home.is_none() || !is_waiting(&it) && it.code != Code::TestOverdue => {
+            step(&steps::action(&it), it)
+        }
         _ if vm.state == VmState::Recovering => None,
-        (None, Some(home)) if facts.is_heard(home) => step(
+        (_, Some(home)) if facts.is_heard(home) => step(
             "restore it",
             Problem::other(format_args!("it has left {home}; run `lifeboat restore --all`")),
         ),
-        (None, Some(home)) => step(
+        (_, Some(home)) => step(
             &format!("bring {home} back"),
             Problem::other(format_args!(
                 "it has left {home}; once that is back, run `lifeboat restore --all`"
             )),
         ),
-        (None, None) if vm.protection == Protection::FirstCopy => step(
+        (_, None) if vm.protection == Protection::FirstCopy => step(
             "wait for its first copy",
             Problem::other("it has no recovery point yet; follow that with `lifeboat replicas`"),
         ),
-        (None, None) => None,
+        (_, None) => None,
     };
 }
 

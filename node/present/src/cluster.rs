@@ -25,6 +25,8 @@ pub const SHOWN_FOR_MS: u64 = 3_600_000;
 
 /// Most VMs in doubt, and most whose migrations may never end, that have a problem of their own.
 const UNCERTAIN_SHOWN: usize = 8;
+/// Most problems of one code that the description has.
+const ALIKE_SHOWN: usize = 4;
 
 /// Whether an evacuation is recent or active, or still drains hosts.
 pub fn is_of_now(one: &EvacuationInfo, peers: &PeerData) -> bool {
@@ -70,12 +72,36 @@ pub fn in_detail(
 /// Those that name no unreachable host and no single VM.
 pub(crate) fn beside_outages(status: &Status, peers: &PeerData) -> Vec<Problem> {
     let mut problems = peers.outage.problems(status);
-    problems.retain(|it| it.code != Code::VmsStranded);
+    // This host's own message about its battery stands for its site.
+    let is_near =
+        |host: &String| status.hosts.iter().any(|it| it.name == *host && it.site == status.site);
+    let is_told = peers.daemon_problems.iter().any(|it| it.code == Code::OnBattery)
+        && peers.outage.power.iter().all(|(host, it)| !it.on_battery || is_near(host));
+    problems.retain(|it| it.code != Code::VmsStranded && !(is_told && it.code == Code::OnBattery));
     problems.extend(of_hosts(status, peers));
     let named = status.doubles.len() + status.uncertain.len();
     problems.extend(of_evacuations(status, peers, named));
     problems.retain(|it| it.code != Code::VmConflict || peers.conflicts.is_empty());
-    distinct(problems)
+    few_of_each(distinct(problems))
+}
+
+/// Keeps the first problems of each code, and counts the others.
+fn few_of_each(problems: Vec<Problem>) -> Vec<Problem> {
+    let mut kept: Vec<Problem> = Vec::new();
+    for problem in &problems {
+        let is_alike = |it: &&Problem| it.code_name() == problem.code_name();
+        let (earlier, all) =
+            (kept.iter().filter(is_alike).count(), problems.iter().filter(is_alike).count());
+        if earlier + 1 == ALIKE_SHOWN && all > ALIKE_SHOWN {
+            let more = all - ALIKE_SHOWN;
+            kept.push(problem.reworded(|text| {
+                format!("{text} (`lifeboat status --json` lists {more} more like this)")
+            }));
+        } else if earlier < ALIKE_SHOWN {
+            kept.push(problem.clone());
+        }
+    }
+    kept
 }
 
 /// Evacuations that have moved VMs for each other report the same problems.

@@ -28,7 +28,7 @@ use lifeboat_api::{
     operations::OperationInfo,
     owners::{Fence, Owners},
     peer_data::{PeerData, Reachability},
-    present::Present,
+    present::{Present, Severity},
     problem,
     replicas::Replicas,
     steering::Whereabouts,
@@ -61,7 +61,8 @@ pub fn describe(facts: &Facts) -> Present {
     let (situation, level, headline, summary) =
         situation::judge(facts, &rows, &outages, &causes, &tasks);
     let mut vms = Vec::from_iter(rows.into_iter().map(|it| it.vm));
-    vms.sort_by_cached_key(|it| (Reverse(it.level), it.name.clone(), it.id.clone()));
+    let urgency = |level: Severity| Reverse(level.max(Severity::Neutral));
+    vms.sort_by_cached_key(|it| (urgency(it.level), it.name.clone(), it.id.clone()));
     Present { situation, level, headline, summary: legible::name(&summary), causes, vms, tasks }
 }
 

@@ -23,7 +23,9 @@ pub(crate) struct Outage {
     pub(crate) headline: String,
     /// Whether VMs are on these hosts, and are not being recovered.
     pub(crate) has_vms: bool,
-    /// The sentences of `cause`, without its advice.
+    /// Whether a recovery of those is worth trying.
+    pub(crate) can_recover: bool,
+    /// How long it has lasted, and what a recovery would do.
     pub(crate) summary: String,
     pub(crate) cause: Cause,
 }
@@ -60,11 +62,11 @@ fn describe(facts: &Facts, rows: &[Row<'_>], site: &str, silent: &[&HostInfo]) -
         true => format!("{subject} {is} stopped"),
         false => format!("{subject} {is} unreachable"),
     };
-    let mut sentences = vec![match ages.flatten().min() {
+    let event = match ages.flatten().min() {
         _ if all_are("left") => format!("{subject} {has} stopped Lifeboat, or shut down."),
         Some(age) => format!("{subject} {has} been unreachable for {}.", span(age)),
         None => format!("{subject} {has} not been seen since this daemon started."),
-    }];
+    };
 
     let on = |row: &&Row<'_>| hosts.contains(&row.vm.host) && row.vm.state == VmState::Unreachable;
     let down = Vec::from_iter(rows.iter().filter(on));
@@ -73,30 +75,29 @@ fn describe(facts: &Facts, rows: &[Row<'_>], site: &str, silent: &[&HostInfo]) -
     });
     let waiting = Vec::from_iter(waiting);
     let (prospects, can_recover) = prospects(&down);
-    sentences.extend(prospects);
+    let summary = [vec![event.clone()], prospects].concat().join(" ");
+    let mut sentences = vec![event];
     if !waiting.is_empty() {
         let verb = if is_one { "returns" } else { "return" };
         let subject = vms_that(waiting.len(), "is", "are");
         sentences.push(format!("{subject} not replicated until {it} {verb}."));
     }
-    let summary = sentences.join(" ");
-    let advice = match can_recover {
+    sentences.push(match can_recover {
         true => format!("If {it} {is} powered off, run `lifeboat recover --from {from}`."),
         false => "Check the power, the link and the daemon there.".to_owned(),
-    };
+    });
     let is_stranded = facts.peers.outage.stranded_vms.iter().any(|it| hosts.contains(&it.host));
     let (code, level) = match (is_stranded, all_are("left") || down.is_empty()) {
         (true, _) => (Code::VmsStranded, Severity::Bad),
         (false, false) => (Code::HostUnreachable, Severity::Bad),
         (false, true) => (Code::HostUnreachable, Severity::Warning),
     };
-    let concerned = if down.is_empty() { &waiting } else { &down };
     let cause = Cause {
         level,
-        problem: Problem::new(code, format_args!("{summary} {advice}")),
-        vms: concerned.iter().map(|it| it.vm.name.clone()).collect(),
+        problem: Problem::new(code, sentences.join(" ")),
+        vms: down.iter().chain(&waiting).map(|it| it.vm.name.clone()).collect(),
     };
-    Outage { headline, has_vms: !down.is_empty(), summary, cause }
+    Outage { headline, has_vms: !down.is_empty(), can_recover, summary, cause }
 }
 
 /// What a recovery would do for these VMs, and whether one is worth trying.

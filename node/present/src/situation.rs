@@ -31,7 +31,7 @@ pub(crate) fn judge(
 ) -> (Situation, Severity, String, String) {
     let (situation, headline, summary) = (conflict(rows))
         .or_else(|| recovering(tasks))
-        .or_else(|| outage(outages))
+        .or_else(|| outage(facts, outages))
         .or_else(|| migrating(tasks))
         .or_else(|| away(facts, rows))
         .unwrap_or_else(|| in_peace(facts, rows, outages, causes));
@@ -64,7 +64,7 @@ fn progress(tasks: &[Task], kinds: &[TaskKind]) -> Option<String> {
         let Task { title, vms_done: done, .. } = task;
         let total = task.vms_total.map_or(vms(*done), |all| format!("{done} of {}", vms(all)));
         let left = task.time_left_ms.map(|ms| format!(", with about {} left", time(ms)));
-        format!("{title} has finished {total}{}.", left.unwrap_or_default())
+        format!("{title}: {total} done{}.", left.unwrap_or_default())
     });
     sentences.reduce(|all, one| all + " " + &one)
 }
@@ -74,8 +74,10 @@ fn recovering(tasks: &[Task]) -> Option<Judged> {
     Some((Situation::Recovering, "Recovering".into(), summary))
 }
 
-fn outage(outages: &[Outage]) -> Option<Judged> {
-    let with_vms = outages.iter().filter(|it| it.has_vms);
+/// Once all that can be has been recovered, the recovery is the news.
+fn outage(facts: &Facts, outages: &[Outage]) -> Option<Judged> {
+    let has_recovered = !facts.whereabouts.recovered.is_empty();
+    let with_vms = outages.iter().filter(|it| it.has_vms && (it.can_recover || !has_recovered));
     let headline = with_vms.clone().next()?.headline.clone();
     Some((Situation::Outage, headline, Vec::from_iter(with_vms.map(|it| &*it.summary)).join(" ")))
 }
@@ -120,8 +122,13 @@ fn away(facts: &Facts, rows: &[Row<'_>]) -> Option<Judged> {
         let subject = vms_that(migrated.len(), "has", "have");
         sentences.push(format!("{subject} migrated to {}.", at(&migrated)));
     }
+    let left_behind = count(rows, |it| !facts.is_heard(&it.vm.host));
+    if left_behind > 0 {
+        sentences
+            .push(format!("{} still on an unreachable host.", vms_that(left_behind, "is", "are")));
+    }
     let (them, silent) = (
-        if away.len() == 1 { "it" } else { "them" },
+        if away.len() == 1 { "the VM" } else { "the VMs" },
         Vec::from_iter(homes().filter(|it| facts.host(it).is_some() && !facts.is_heard(it))),
     );
     let drained = facts.status.hosts.iter().filter(|it| facts.is_drained(it)).map(|it| &it.name);

@@ -59,6 +59,13 @@ pub(crate) fn of(facts: &Facts, row: &Row<'_>) -> Vec<(Severity, Problem)> {
         match found.iter_mut().find(|it| it.1.code_name() == problem.code_name()) {
             Some(known) => known.0 = known.0.max(level),
             None if is_pending || lacks_replica => {}
+            None if problem.code == Code::TestOverdue
+                && vm.home.is_some()
+                && vm.last_test.is_none() =>
+            {
+                let text = "it has not been tested since it left home; run `lifeboat recover --test` if it is to stay";
+                found.push((level, Problem::new(problem.code, text)));
+            }
             None => found.push((level, problem)),
         }
     }

@@ -32,7 +32,7 @@ fn of_evacuation(facts: &Facts, one: &EvacuationInfo) -> Task {
         "active" => (TaskState::Active, is_counted.then_some(vms_done + left)),
         "done" => (TaskState::Done, Some(vms_done)),
         // A restore cancels the evacuation that it undoes, which says nothing about how that went.
-        _ if facts.whereabouts.undone.contains(&one.id) => (TaskState::Done, None),
+        _ if facts.whereabouts.undone.contains(&one.id) => (TaskState::Restored, None),
         _ => (TaskState::Cancelled, None),
     };
     Task {
@@ -64,7 +64,7 @@ fn of_operation(one: &OperationInfo) -> Task {
     Task {
         id: legible::name(&one.id),
         kind,
-        title: legible::name(&format!("{name} on {}", one.host)),
+        title: name.into(),
         state,
         age_ms: one.age_ms,
         vms_done: one.vms_finished,

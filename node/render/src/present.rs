@@ -10,16 +10,12 @@ use super::{
     words::{short, time},
 };
 use crate::{
-    api::present::{Cause, Present, Protection, Severity, Task, Vm},
+    api::present::{Cause, Protection, Severity, Task, Vm},
     legible,
 };
 
 const NAMES_SHOWN: usize = 8;
 const VMS_SHOWN: usize = 40;
-
-pub fn summary(present: &Present) -> String {
-    format!("{}. {}", present.headline, present.summary)
-}
 
 /// The first names, and how many follow.
 pub fn some_names(names: &[impl AsRef<str>], in_full: bool) -> String {
@@ -54,7 +50,7 @@ pub fn vms(vms: &[Vm], all: bool) -> String {
         return String::new();
     }
     let has_failover = vms.iter().any(|it| it.failover.is_some());
-    let mut columns = vec!["vm", "host", "state", "home", ">data age", "?keeps", "?last test"];
+    let mut columns = vec!["vm", "host", "state", "at home", ">data age", "?keeps", "?last test"];
     columns.extend(has_failover.then_some("?failover"));
     columns.push("~next step");
     let (mut made, shown) =
@@ -64,7 +60,7 @@ pub fn vms(vms: &[Vm], all: bool) -> String {
             short(&legible::name(&vm.name)),
             legible::name(&vm.host),
             vm.state.label().into(),
-            vm.home.as_ref().map_or("here".into(), |it| legible::name(it)),
+            vm.home.as_ref().map_or("yes".into(), |it| legible::name(&format!("no, left {it}"))),
             data_age(vm),
             keeps(vm),
             match &vm.last_test {

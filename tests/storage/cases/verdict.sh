@@ -14,7 +14,7 @@ eventually is_current a1
 
 echo "== a cluster that only evacuates"
 judge a1
-expect_json verdict-a1 'all(.vms[]; .site_loss.level == "accepted" and .power_failure.level == "unknown")'
+expect_json verdict-a1 'all(.vms[]; .site_loss.level == "warning" and .power_failure.level == "unknown")'
 lifeboat evacuate --from A --to B --vm spare --yes
 lifeboat restore --yes
 # The first guess is 100 Mbit/s. Even a short transfer may correct that.
@@ -39,7 +39,7 @@ for host in a1 b1; do
     eventually expect_fates $host 'blank bad recovers test-failed' 'db good recovers' \
         'loader warning recovers test-unverified' 'spare accepted lost vm-unprotected'
     expect_refusal not-recoverable lifeboat_at $host doctor
-    eventually expect_output 'bad: blank: its last test failed' lifeboat_at $host status
+    eventually expect_output '! blank: its last test failed' lifeboat_at $host status
     eventually metric $host survival_test_failed_vms 1
 done
 expect_json verdict-b1 '.vms[] | select(.name == "db") | .site_loss | .to == "b1" and .time_to_service_ms > 0 and .data_loss_s > 0'

@@ -43,7 +43,7 @@ fn a_restore_returns_only_what_its_evacuation_moved() {
         let after_drill = hosts(world).await?;
         ensure!(after_drill[0].starts_with('b') && after_drill[1..] == ["a2", "a1", "a2"]);
         ensure!(world.status("a2").await?.hosts.iter().all(|host| host.takes_arrivals));
-        shows(world, "a2", "status", "covers: --vm vm-1").await?;
+        shows(world, "a2", "status", "(--vm vm-1)").await?;
 
         lifeboat(world, "a2", "evacuate --from a --to b --yes", 0)?;
         ensure!(world.settled_at("b").await?.len() == 4);
@@ -90,7 +90,7 @@ fn the_daemon_fails_a_detached_restore_that_has_passed_over_a_vm() {
         let host = hosts(world).await?.remove(0);
         // The restore waits for a1, and meanwhile the VM moves to a host that it does not cover.
         world.cluster_mut().kill_host("a1")?;
-        shows(world, &host, "status", "a1 is unreachable").await?;
+        shows(world, &host, "status", "Site a has been unreachable").await?;
         let started = lifeboat(world, &host, "restore --yes --detach --json", 0)?;
         let started: serde_json::Value = serde_json::from_str(started.lines().nth(1).unwrap())?;
         let id = started["started"]["id"].as_str().unwrap();

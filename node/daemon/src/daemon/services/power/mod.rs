@@ -231,6 +231,11 @@ impl<'a> Trigger<'a> {
                 rule.to.join(", "),
                 seconds(time + POLL_EVERY / 2)
             ),
+            Decision::Running(id)
+                if view.status.evacuations.iter().any(|it| it.id == id && it.state == "done") =>
+            {
+                format!("evacuation {id} has finished, so restore power or shut the host down")
+            }
             Decision::Running(id) => format!("follow evacuation {id} with `lifeboat report`"),
             Decision::Cancelled(id) => {
                 format!("evacuation {id} was cancelled, so this outage starts no other; {BY_HAND}")

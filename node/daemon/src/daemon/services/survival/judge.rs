@@ -333,7 +333,7 @@ impl Facts<'_> {
         let no_battery = battery.is_none().then(|| {
             problem!(
                 RuntimeUnknown,
-                "the runtime of its host's battery is unknown; set power.ups, or give it as in `lifeboat config set host.runtime=15m`"
+                "the runtime of its host's battery is unknown; set power.ups, or state the runtime, such as with `lifeboat config set host.runtime=15m`"
             )
         });
         let assumed = self.is_link_assumed.then(|| {
