@@ -67,7 +67,8 @@ expect_equal commands "$(grep -o 'lifeboat recover[^`]*' "$WORK/status")" 'lifeb
 lifeboat_at b1 recover --from A db web --source-is-off
 stage b1 recovered '(.summary | test("^2 VMs were recovered at site B, and lost up to .* 1 VM is still")) and (.causes | length == 1)'
 
-boot_hosts a1 a2
+boot_host a1
+boot_host a2
 guest_bridge a1 1
 guest_bridge a2 2
 await_cluster
