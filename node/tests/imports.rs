@@ -47,6 +47,7 @@ const RULES: &[(&str, &str)] = &[
         "config/",
         "lifeboat_protocol::Config lifeboat_hypervisor::preflight lifeboat_hypervisor::confinement",
     ),
+    ("config/services.rs", "lifeboat_hypervisor::inheritance"),
     ("config/replication.rs", "lifeboat_replica::calendar"),
     (
         "config/failover.rs",

@@ -100,6 +100,8 @@ answers! {
     Owners(owners::Owners),
     Prepared(owners::Prepared),
     Failovers(crate::failover::Failovers),
+    Kept(crate::kept::Kept),
+    Removed(crate::kept::Removed),
     VmNames(Vec<owners::VmName>),
     Permit(owners::Permit),
     Unfencing(owners::Unfencing),

@@ -9,6 +9,7 @@ use crate::{
     checks::CheckRequest,
     estimates::EstimateRequest,
     failover::FailoverRequest,
+    kept::KeptRequest,
     membership::MembershipRequest,
     operations::OperationRequest,
     owners::OwnerRequest,
@@ -43,6 +44,7 @@ pub enum StandbyRequest {
     Owners(OwnerRequest),
     Operations(OperationRequest),
     Failover(FailoverRequest),
+    Kept(KeptRequest),
 }
 
 /// Who may give a command, and whether it is recorded.
@@ -97,6 +99,9 @@ impl Command {
             }
             () if has_op::<OperationRequest>(op) => {
                 Self::Standby(StandbyRequest::Operations(decode(json, failed)?))
+            }
+            () if has_op::<KeptRequest>(op) => {
+                Self::Standby(StandbyRequest::Kept(decode(json, failed)?))
             }
             () if has_op::<FailoverRequest>(op) => {
                 Self::Standby(StandbyRequest::Failover(decode(json, failed)?))
@@ -178,6 +183,7 @@ impl StandbyRequest {
                 ReplicaRequest::Replicas { .. } | ReplicaRequest::RecoveryForecast(_),
             )
             | Self::Failover(_)
+            | Self::Kept(KeptRequest::KeptDisks {})
             | Self::Points(PointRequest::Points { .. } | PointRequest::Services {})
             | Self::Owners(OwnerRequest::Owners {} | OwnerRequest::Names {})
             | Self::Operations(
@@ -189,6 +195,7 @@ impl StandbyRequest {
             Self::Owners(OwnerRequest::CheckUnfence { .. }) => Access::Check { needs_key: false },
             Self::Owners(OwnerRequest::CheckResolve { .. }) => Access::Check { needs_key: true },
             Self::Owners(OwnerRequest::Resolve { .. })
+            | Self::Kept(KeptRequest::RemoveKeptDisks { .. })
             | Self::Operations(OperationRequest::ResumeOperation { .. }) => BY_OPERATOR,
             _ => CHANGE,
         }
@@ -229,6 +236,8 @@ mod tests {
         check(json!({"op": "recover"}), Access::Query);
         check(json!({"op": "recover", "for_question": true}), Access::Check { needs_key: true });
         check(json!({"op": "recover_point", "source_is_off": true}), BY_OPERATOR);
+        check(json!({"op": "kept_disks"}), Access::Query);
+        check(json!({"op": "remove_kept_disks", "files": []}), BY_OPERATOR);
         check(json!({"op": "unfence", "vms": []}), CHANGE);
         check(json!({"op": "permit", "vm": "", "incoming": true, "definition": ""}), Access::Hook);
         check(json!({"op": "resume_operation", "id": "r"}), BY_OPERATOR);

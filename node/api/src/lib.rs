@@ -16,6 +16,7 @@ pub mod demo;
 pub mod diagnosis;
 pub mod estimates;
 pub mod failover;
+pub mod kept;
 pub mod legible;
 pub mod measure;
 pub mod membership;

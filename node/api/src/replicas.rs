@@ -34,6 +34,8 @@ pub enum ReplicaRequest {
     RecoverPoint(Recover),
     /// The same for the keys that release 0.2.0 would ignore.
     ProtectTerms(Protect),
+    /// The same for [`Protect::follow`], which release 0.3.0 would ignore.
+    ProtectFollowing(Protect),
     /// Answer: [`Recoveries`], as if the hosts of `from` had just been lost. Changes nothing.
     RecoveryForecast(Recover),
 }
@@ -54,8 +56,6 @@ pub struct Chosen {
     pub from: Vec<String>,
 }
 
-pub const DEFAULT_EVERY_S: u64 = 300;
-
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Protect {
@@ -63,7 +63,7 @@ pub struct Protect {
     pub chosen: Chosen,
     /// A site or a host. A VM that is protected already needs none.
     pub to: Option<String>,
-    /// The interval between recovery points. Default: as before, or 5 minutes.
+    /// The interval between recovery points. Default: as before, or as `[protect]` says.
     pub every_s: Option<u64>,
     /// The next round compares all contents, and repairs what differs.
     pub verify: bool,
@@ -81,12 +81,64 @@ pub struct Protect {
     /// The targets of the disks to leave out. Default: as before.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub excluded_disks: Option<Vec<String>>,
+    /// The values that the VMs give up, and take from `[protect]` again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub follow: Vec<ProtectKey>,
+    /// Without `to`, a VM that has no replica gets one at `protect.to`, or at the only other site.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub default_to: bool,
+}
+
+/// A value that a VM takes from `[protect]`, unless the operator has given it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ProtectKey {
+    Every,
+    KeepRecent,
+    KeepHourly,
+    KeepDaily,
+    KeepWeekly,
+    KeepMonthly,
+}
+
+impl ProtectKey {
+    /// Each with its name in `[protect]`.
+    pub const ALL: [(Self, &str); 6] = [
+        (Self::Every, "every"),
+        (Self::KeepRecent, "keep_recent"),
+        (Self::KeepHourly, "keep_hourly"),
+        (Self::KeepDaily, "keep_daily"),
+        (Self::KeepWeekly, "keep_weekly"),
+        (Self::KeepMonthly, "keep_monthly"),
+    ];
+}
+
+/// Where one such value comes from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ValueOrigin {
+    pub origin: Origin,
+    /// An earlier host of the VM, if the value is that host's. A move never weakens a VM's protection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub brought_from: Option<String>,
+}
+
+/// In the order of precedence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Origin {
+    Vm,
+    File,
+    Site,
+    Cluster,
+    Default,
 }
 
 impl Protect {
     /// The request under the oldest name whose daemons ignore none of its keys.
     pub fn into_request(self) -> ReplicaRequest {
-        if self.paused.is_some()
+        if !self.follow.is_empty() {
+            ReplicaRequest::ProtectFollowing(self)
+        } else if self.paused.is_some()
             || self.seed
             || self.excluded_disks.is_some()
             || self.keep.weekly.or(self.keep.monthly).is_some()
@@ -149,6 +201,9 @@ pub struct Replicas {
     /// The hosts that protect each of their VMs by themselves.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub protecting: Vec<String>,
+    /// The hosts that run release 0.3.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub older_hosts: Vec<String>,
 }
 
 /// One protected VM, or a replica whose source did not report it.
@@ -213,6 +268,24 @@ pub struct ReplicaInfo {
     /// The duration of a backup job of the last day that has held up other work on the VM for over 10 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub long_job_s: Option<u64>,
+    /// Where `every_s` and each count of `keep` come from. Empty if the VM's host has not said.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub origins: BTreeMap<ProtectKey, ValueOrigin>,
+}
+
+impl ReplicaInfo {
+    /// The interval in seconds, or a count.
+    pub fn value(&self, key: ProtectKey) -> u64 {
+        let count = match key {
+            ProtectKey::Every => return self.every_s,
+            ProtectKey::KeepRecent => self.keep.recent,
+            ProtectKey::KeepHourly => self.keep.hourly,
+            ProtectKey::KeepDaily => self.keep.daily,
+            ProtectKey::KeepWeekly => self.keep.weekly,
+            ProtectKey::KeepMonthly => self.keep.monthly,
+        };
+        count.unwrap_or(0).into()
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

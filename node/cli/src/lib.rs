@@ -35,6 +35,7 @@ mod reference;
 mod replicas;
 mod report;
 mod restore;
+mod route;
 mod stale_definitions;
 mod status;
 mod tracker;
@@ -155,11 +156,9 @@ async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure>
     let config = cli.config.as_deref();
     let own = config.unwrap_or(Path::new(DEFAULT_PATH));
     let daemon = |args: &ClientArgs| Daemon::find(args, config);
-    let choices = async |daemon: &Daemon| {
+    let choices = async |daemon: &Daemon, terms: &mut args::TermsArgs| {
         let mut choices = matches.map(args::select::choices).unwrap_or_default();
-        names::expand(daemon, &mut choices.select.vms).await;
-        names::expand(daemon, &mut choices.select.exclude).await;
-        choices
+        route::complete(daemon, terms, &mut choices.select).await.map(|()| choices)
     };
     match cli.command {
         Command::Init(args) => init::run(&args, matches, config),
@@ -168,13 +167,15 @@ async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure>
             status::run(&daemon(&args.client)?, gate, &args).await
         }
         Command::Vms(args) => vms::run(&daemon(&args.client)?, args).await,
-        Command::Plan(args) => {
+        Command::Plan(mut args) => {
             let daemon = daemon(&args.client)?;
-            plan::run(&daemon, &args, &choices(&daemon).await).await
+            let choices = choices(&daemon, &mut args.terms).await?;
+            plan::run(&daemon, &args, &choices).await
         }
-        Command::Evacuate(args) => {
+        Command::Evacuate(mut args) => {
             let daemon = daemon(&args.client)?;
-            evacuate::run(&daemon, &args, &choices(&daemon).await).await
+            let choices = choices(&daemon, &mut args.terms).await?;
+            evacuate::run(&daemon, &args, &choices).await
         }
         Command::Cancel(args) => cancel::run(&daemon(&args.client)?, &args).await,
         Command::Events(args) => events::run(&daemon(&args.client)?, &args).await,

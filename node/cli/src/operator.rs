@@ -15,7 +15,7 @@ use crate::{
 };
 
 const FLAG: &str = "operator-key";
-const COMMANDS: [&str; 9] = [
+const COMMANDS: [&str; 10] = [
     "invite",
     "remove",
     "config",
@@ -24,6 +24,7 @@ const COMMANDS: [&str; 9] = [
     "protect",
     "unprotect",
     "export",
+    "kept",
     "failover",
 ];
 

@@ -10,6 +10,7 @@ use super::{
     args::{ClientArgs, values::consent},
     connect::Daemon,
     failure::Failure,
+    names::{self, Among},
     output::{print, print_json, remark},
 };
 use crate::{
@@ -38,7 +39,7 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_long_help = EXAMPLES)]
 pub(super) struct PolicyArgs {
-    /// Names or UUIDs [default: show all].
+    /// Names, UUIDs or patterns such as 'web*' [default: show all].
     #[arg(value_name = "VM")]
     vms: Vec<String>,
     /// From 0 to 100; 100 leaves first.
@@ -177,8 +178,8 @@ pub(super) async fn run(mut args: PolicyArgs, config: Option<&Path>) -> Result<(
     // Wrong flags are reported without a daemon too.
     args.change()?;
     let daemon = Daemon::find(&args.client, config)?;
-    super::names::resolve(&daemon, &mut args.vms).await?;
-    super::names::resolve(&daemon, &mut args.after).await?;
+    names::select(&daemon, &mut args.vms, Among::Listed).await?;
+    names::select(&daemon, &mut args.after, Among::Listed).await?;
     let request = PolicyRequest { change: args.change()?, vms: args.vms };
     let PolicyAnswer { policies, mut failures } =
         match daemon.call(&request, WITHIN + Duration::from_secs(15)).await {

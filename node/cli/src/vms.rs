@@ -7,7 +7,7 @@ use comfy_table::Cell;
 use super::args::VmsArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
-use super::names;
+use super::names::{self, Among};
 use super::output::{print, print_json, remark};
 use crate::api::peer_data::FullStatus;
 use crate::api::{HostInfo, Request, Status, VmInfo};
@@ -25,7 +25,7 @@ pub(super) async fn run(daemon: &Daemon, mut args: VmsArgs) -> Result<(), Failur
     refuse_unknown(&args.host, &known)?;
     // Those are known to be empty.
     status.hosts.retain(|host| !peers.outage.switched_off.contains(&host.name));
-    names::resolve(daemon, &mut args.vm).await?;
+    names::select(daemon, &mut args.vm, Among::Listed).await?;
     let called = names::all(daemon).await.into_iter();
     let called: ManagerNames = called.filter_map(|it| Some((it.id, it.manager_name?))).collect();
     let mut vms: Vec<VmInfo> = daemon.ask(&Request::Vms).await?;

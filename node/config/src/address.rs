@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,7 @@ pub enum Address {
 impl Address {
     /// Parses an address whose port may be left out.
     pub fn with_default_port(text: &str) -> Result<Self, String> {
+        refuse_ambiguous(text)?;
         let completed = match text.parse::<std::net::IpAddr>() {
             Ok(ip) => SocketAddr::new(ip, DEFAULT_PORT).to_string(),
             Err(_) if text.ends_with(']') || !text.contains(':') => {
@@ -58,6 +59,22 @@ impl Address {
             Self::Name(name) => resolved.get(name).map_or(&[], Vec::as_slice),
         }
     }
+}
+
+/// Refuses an IPv6 address without brackets whose last group is most likely meant as a port: it follows the loopback
+/// address, or is one of the ports that Lifeboat's examples use.
+pub fn refuse_ambiguous(text: &str) -> Result<(), String> {
+    let meant = || {
+        let (ip, port) = text.rsplit_once(':')?;
+        let (ip, port) = (ip.parse::<Ipv6Addr>().ok()?, port.parse::<u16>().ok()?);
+        let is_port = port / 10 == DEFAULT_PORT / 10 || ip.is_loopback() && port >= 1024;
+        is_port.then(|| SocketAddr::from((ip, port)))
+    };
+    meant().map_or(Ok(()), |meant| {
+        Err(format!(
+            "its end may be a port or a part of the address; use brackets, as in {meant} or [{text}]"
+        ))
+    })
 }
 
 /// Splits `name:port`. A last label that starts with a digit is a mistyped IP address.

@@ -55,9 +55,12 @@ impl Replication {
 }
 
 fn scheduled(text: &str) -> Result<(Hours, Rate), String> {
-    let (hours, ceiling) =
-        text.trim().rsplit_once(' ').ok_or("write it as \"mon-fri 08:00-18:00 10Mbit/s\"")?;
-    Ok((hours.parse()?, rate(ceiling)?))
+    // The rate begins after the last time, and may have a space before its unit.
+    let end = text.rfind(':').and_then(|colon| Some(colon + text[colon..].find(' ')?));
+    let (hours, ceiling) = text.split_at(end.filter(|end| !text[*end..].trim().is_empty()).ok_or(
+        "write the days, the hours as 08:00-18:00 and the rate, such as \"mon-fri 08:00-18:00 10Mbit/s\"",
+    )?);
+    Ok((hours.parse()?, rate(ceiling.trim())?))
 }
 
 fn rate(text: &str) -> Result<Rate, String> {
@@ -130,10 +133,21 @@ mod tests {
     }
 
     #[test]
+    fn a_schedule_takes_lists_of_days_and_a_space_in_its_rate() {
+        let schedule = "['sat,sun 08:00-18:00 8 Mbit/s', 'mon, wed-thu 22:00-02:00 16Mbit/s']";
+        let set = load(&format!("[replication]\nschedule = {schedule}")).unwrap();
+        let megabytes = |time| set.ceiling_at(time).map_or(0, |it| it.bytes_per_sec() / 1_000_000);
+        assert_eq!([0, 1, 2, 3, 4, 5, 6].map(|day| megabytes((day, 600))), [0, 0, 0, 0, 0, 1, 1]);
+        assert_eq!([0, 1, 2, 3, 4, 5, 6].map(|day| megabytes((day, 60))), [0, 2, 0, 2, 2, 0, 0]);
+    }
+
+    #[test]
     fn errors_name_their_line_and_what_is_accepted() {
         for (entry, says) in [
             ("ceiling = '0Mbit/s'", "greater than zero"),
             ("schedule = ['8-18 1Mbit/s']", "as 08:00-18:00"),
+            ("schedule = ['sat,son 08:00-18:00 1Mbit/s']", "sat,sun"),
+            ("schedule = ['sat 08:00-18:00']", "and the rate"),
             ("fenced_by = 'pacemaker'", "\"operator\" or \"manager\""),
             ("boot_without_peers = 'yes'", "\"hold\" or \"start\""),
         ] {

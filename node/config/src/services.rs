@@ -1,10 +1,12 @@
 //! `[power]`, `[hook]`, `[routes]`, `[protect]` and `[monitoring]`: the daemon's optional services.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 use std::{fmt, path::PathBuf};
 
 use ipnet::IpNet;
+use lifeboat_hypervisor::inheritance::{Key, Rule, Source};
 use lifeboat_protocol::restart::Consent;
 
 use super::check::entries::{flag, required, scalar, texts};
@@ -42,6 +44,9 @@ pub(super) const EXAMPLE: &str = r#"# Read this host's UPS from Network UPS Tool
 # readiness_interval = "15m"
 "#;
 
+/// In the order of [`Key::ALL`].
+const PROTECT_KEYS: [&str; 6] =
+    ["every", "keep_recent", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly"];
 const UPSD_PORT: u16 = 3493;
 const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
 const READINESS_INTERVAL: Duration = Duration::from_secs(15 * 60);
@@ -62,18 +67,9 @@ pub struct ServiceSettings {
     pub listen: Option<SocketAddr>,
     /// Only together with `listen`.
     pub readiness_interval: Option<Duration>,
-    pub protect: Option<AutoProtect>,
+    pub protect: Rule,
     /// The shared settings that do not fit this host's file, each with the reason.
     pub skipped: std::collections::BTreeMap<String, String>,
-}
-
-/// How this host protects its new VMs.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AutoProtect {
-    pub to: String,
-    pub every: Option<Duration>,
-    /// Recent, hourly, daily, weekly and monthly points.
-    pub keep: [Option<u8>; 5],
 }
 
 /// The UPS of each of a host's power supplies.
@@ -160,7 +156,7 @@ impl Config {
     /// Reads the services' settings from [`Config::file`]. A configuration without a file has no services.
     #[doc(hidden)]
     pub fn service_settings(&self) -> Result<ServiceSettings, ConfigError> {
-        let (text, skipped) =
+        let (text, skipped, applied) =
             self.file.is_file().then(|| self.merged_text()).transpose()?.unwrap_or_default();
         let mut problems = Problems::default();
         let mut settings = Section::parse(&text, &mut problems)
@@ -177,7 +173,28 @@ impl Config {
             rule.from.retain(|name| sites.contains(&&**name) || self.node(name).is_some());
             rule.to.retain(|name| sites.contains(&&**name));
         }
+        self.trace(&mut settings.protect, &applied, skipped.keys());
         Ok(ServiceSettings { skipped, ..settings })
+    }
+
+    /// Notes where each value of `[protect]` comes from, given the shared keys that were applied and skipped.
+    fn trace<'a>(
+        &self,
+        rule: &mut Rule,
+        applied: &BTreeSet<String>,
+        mut skipped: impl Iterator<Item = &'a String>,
+    ) {
+        for (key, name) in Key::ALL.iter().zip(PROTECT_KEYS) {
+            let Some((_, source)) = rule.values.get_mut(key) else { continue };
+            let (shared, host) = (format!("protect.{name}"), self.name.clone());
+            *source = match applied.iter().find(|it| it.ends_with(&shared)) {
+                Some(key) if *key == shared => Source::Cluster(host),
+                Some(_) => Source::Site(host),
+                None => Source::File(host),
+            };
+        }
+        rule.host.clone_from(&self.name);
+        rule.is_incomplete = skipped.any(|key| key.split('.').any(|it| it == "protect"));
     }
 }
 
@@ -227,7 +244,7 @@ fn check_protect(
     mut section: Section,
     nodes: Option<&[NodeConfig]>,
     problems: &mut Problems,
-) -> Option<AutoProtect> {
+) -> Rule {
     let site = |text: &str| nodes.map_or(Ok(text.to_owned()), |nodes| parse_site(nodes, text));
     let count = |text: &str| {
         text.parse()
@@ -235,12 +252,18 @@ fn check_protect(
             .filter(|it| *it <= 50)
             .ok_or("it must be a number from 0 to 50".to_owned())
     };
-    let to = section.take("to").and_then(|entry| scalar(&entry, problems, &site));
-    let every = section.take("every").and_then(|entry| scalar(&entry, problems, &parse_time));
-    let keep = ["keep_recent", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly"]
-        .map(|key| scalar(&section.take(key)?, problems, &count));
+    let seconds = |text: &str| parse_time(text).map(|it| it.as_secs());
+    let mut rule = Rule::default();
+    rule.to = section.take("to").and_then(|entry| scalar(&entry, problems, &site));
+    for (key, name) in Key::ALL.into_iter().zip(PROTECT_KEYS) {
+        let value = section.take(name).and_then(|entry| match key {
+            Key::Every => scalar(&entry, problems, &seconds),
+            _ => scalar(&entry, problems, &count),
+        });
+        rule.values.extend(value.map(|value| (key, (value, Source::Default))));
+    }
     section.finish(problems);
-    Some(AutoProtect { to: to?, every, keep })
+    rule
 }
 
 fn check_supplies(

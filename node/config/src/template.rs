@@ -125,7 +125,8 @@ direct = {direct}
 {mappings}{trust}
 [host]
 # How long this host can still run once power fails, such as "20m"; counted from the start of the
-# evacuation that drains it. A UPS in [power] replaces it.
+# evacuation that drains it. A UPS in [power] replaces it. While it is "unknown", the shared
+# setting host.runtime applies.
 runtime = "unknown"
 # Network interface speed. Default: as reported by the kernel.
 # nic = "1Gbit/s"

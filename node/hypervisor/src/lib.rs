@@ -25,6 +25,8 @@ pub mod embedded;
 mod domain_xml;
 pub mod fuzz;
 pub mod guests;
+pub mod inheritance;
+pub mod kept;
 #[cfg(feature = "libvirt")]
 pub mod libvirt;
 #[doc(hidden)]

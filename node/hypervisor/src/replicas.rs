@@ -7,7 +7,11 @@
 //! - a replica that has had a recovery point has a complete one at every moment;
 //! - a round never changes a VM's data or its disk chain.
 
-use std::{collections::BTreeSet, os::unix::net::UnixStream, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    os::unix::net::UnixStream,
+    path::PathBuf,
+};
 
 use lifeboat_replica::{
     round::{Outcome, Task},
@@ -19,6 +23,8 @@ pub use crate::device_state::DeviceState;
 use crate::{
     HypervisorError, VmId,
     guests::Service,
+    inheritance::{Key, Source},
+    kept::KeptDisks,
     points::{Barrier, Retention},
     preflight::{Assessment, Finding, Requirements},
 };
@@ -76,6 +82,9 @@ pub struct Terms {
     /// Whether the operator has named only `site`, so that the replica may move to another host there.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub may_move: bool,
+    /// Where the interval and each count come from. Read it with [`Self::source`].
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) sources: BTreeMap<Key, Source>,
 }
 
 impl Terms {
@@ -91,6 +100,7 @@ impl Terms {
             has_seed: false,
             excluded: BTreeSet::new(),
             may_move: false,
+            sources: BTreeMap::new(),
         }
     }
 
@@ -310,6 +320,30 @@ pub trait Standby: Send + Sync {
     /// Source: stores a VM's terms, or removes them and all that tracks its writes. A replica on any other host
     /// becomes obsolete.
     async fn set_terms(&self, vm: VmId, terms: Option<Terms>) -> Result<(), HypervisorError>;
+
+    /// Source: stores terms that differ only in the sources of their values, unless the VM's are no longer `before`.
+    async fn note_sources(
+        &self,
+        vm: VmId,
+        before: Terms,
+        after: Terms,
+    ) -> Result<(), HypervisorError> {
+        match self.protected().iter().any(|it| it.vm == vm && it.terms.as_ref() == Some(&before)) {
+            true => self.set_terms(vm, Some(after)).await,
+            false => Ok(()),
+        }
+    }
+
+    /// The earlier disks that this host has kept.
+    async fn kept_disks(&self) -> Result<KeptDisks, HypervisorError> {
+        Ok(KeptDisks::default())
+    }
+
+    /// Deletes a kept disk of this VM, unless anything on this host needs it.
+    async fn remove_kept_disk(&self, _vm: VmId, _file: PathBuf) -> Result<(), HypervisorError> {
+        let (what, reason) = ("remove a kept disk".into(), "this driver keeps none".into());
+        Err(HypervisorError::Refused { what, reason })
+    }
 
     /// Source: notes that a host has deleted its obsolete replica.
     async fn forget_obsolete(&self, vm: VmId, host: String) -> Result<(), HypervisorError>;

@@ -51,11 +51,11 @@ impl Period {
     }
 }
 
-/// Hours of the week, such as `mon-fri 08:00-18:00`, `sat 00:00-24:00` or `22:00-06:00`. The days are those on which
+/// Hours of the week, such as `mon-fri 08:00-18:00`, `sat,sun 00:00-24:00` or `22:00-06:00`. The days are those on which
 /// the hours begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hours {
-    first_day: u8,
+    /// One bit for each day, the lowest for Monday.
     days: u8,
     first_minute: u16,
     minutes: u16,
@@ -65,7 +65,7 @@ impl Hours {
     /// Whether they include a minute of a day. Monday is day 0.
     pub fn include(self, day: u8, minute: u16) -> bool {
         let began_on = if minute < self.first_minute { day + 6 } else { day };
-        (began_on + 7 - self.first_day) % 7 < self.days
+        (self.days >> (began_on % 7)) & 1 == 1
             && (minute + DAY_MINUTES - self.first_minute) % DAY_MINUTES < self.minutes
     }
 }
@@ -74,11 +74,15 @@ impl FromStr for Hours {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (days, times) = text.trim().split_once(' ').unwrap_or(("mon-sun", text));
-        let (first, last) = days.split_once('-').unwrap_or((days, days));
-        let day = |name: &str| (0..).zip(DAYS).find(|it| name.eq_ignore_ascii_case(it.1));
-        let ((first_day, _), (last_day, _)) =
-            day(first).zip(day(last)).ok_or("write days as mon, or as mon-fri")?;
+        let (list, times) = text.trim().rsplit_once(' ').unwrap_or(("mon-sun", text));
+        let day = |name: &str| (0_u8..).zip(DAYS).find(|it| name.trim().eq_ignore_ascii_case(it.1));
+        let mut days = 0;
+        for range in list.split(',') {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            let ((first, _), (last, _)) =
+                day(first).zip(day(last)).ok_or("write days as mon, as mon-fri, or as sat,sun")?;
+            (0..=(last + 7 - first) % 7).for_each(|later| days |= 1 << ((first + later) % 7));
+        }
         let minute = |time: &str| {
             let (hour, minute) = time.split_once(':')?;
             let (hour, minute) = (hour.parse::<u8>().ok()?, minute.parse::<u8>().ok()?);
@@ -91,8 +95,7 @@ impl FromStr for Hours {
             .filter(|(from, to)| from != to && *from < DAY_MINUTES)
             .ok_or("write two different times, as 08:00-18:00")?;
         Ok(Self {
-            first_day,
-            days: (last_day + 7 - first_day) % 7 + 1,
+            days,
             first_minute: from,
             minutes: if to > from { to - from } else { to + DAY_MINUTES - from },
         })

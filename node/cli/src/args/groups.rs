@@ -6,7 +6,7 @@ use clap::Command;
 
 pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
     ("In an emergency", &["status", "evacuate", "recover", "report", "adjust", "cancel"]),
-    ("After an emergency", &["restore", "owners", "unfence", "resolve"]),
+    ("After an emergency", &["restore", "owners", "unfence", "resolve", "kept"]),
     ("Being prepared", &["doctor", "plan", "protect", "unprotect", "policy", "failover"]),
     ("Looking around", &["vms", "replicas", "points", "export", "events", "web"]),
     (

@@ -239,7 +239,7 @@ pub struct WebArgs {
 /// `lifeboat vms`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct VmsArgs {
-    /// Only these VMs, by name or UUID; an unknown VM is an error.
+    /// Only these VMs, by name, UUID or a pattern such as 'web*'; an unknown VM is an error.
     #[arg(value_name = "VM")]
     pub vm: Vec<String>,
     /// Only those on these hosts.
@@ -535,6 +535,8 @@ mod tests {
             other => panic!("{line}: {other:?}"),
         };
         check("plan --from a --to b", &["a"], &["b"]);
+        check("plan web --to b", &[], &["b"]);
+        check("plan --from a", &["a"], &[]);
         check("plan --from a1,a2 --to b", &["a1", "a2"], &["b"]);
         check("plan --from a1 a2 --to b c", &["a1", "a2"], &["b", "c"]);
         check("plan --from a1 --from a2,a3 --to=b", &["a1", "a2", "a3"], &["b"]);
@@ -562,8 +564,6 @@ mod tests {
             assert_eq!(error.exit_code(), 2, "{line}");
             assert!(error.to_string().contains(expect), "{line}: {error}");
         };
-        check("plan --to b", "--from");
-        check("plan --from a", "--to");
         check("plan --from a, --to b", "a name is missing");
         check("evacuate --from a --to b --deadline 20", "no unit");
         check("evacuate --from a --to b --deadline 0s", "past already");

@@ -7,7 +7,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use lifeboat_protocol::restart::Consent;
 
 use crate::api::LONGEST_DEADLINE;
-use crate::config::DEFAULT_PORT;
+use crate::config::{DEFAULT_PORT, address::refuse_ambiguous};
 use crate::units::parse_duration;
 
 pub(crate) fn consent() -> impl TypedValueParser<Value = Consent> {
@@ -37,6 +37,7 @@ pub(crate) fn deadline(text: &str) -> Result<Duration, String> {
 }
 
 pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
+    refuse_ambiguous(text)?;
     let with_port = text.parse::<SocketAddr>();
     let bracketed = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
     let alone = || match bracketed {
@@ -63,5 +64,18 @@ mod tests {
         check("fd00::1", "[fd00::1]:7420");
         check("[fd00::1]", "[fd00::1]:7420");
         check("[fd00::1]:99", "[fd00::1]:99");
+        check("fe80::5054:ff:fe12:3456", "[fe80::5054:ff:fe12:3456]:7420");
+        check("fd00::1:2", "[fd00::1:2]:7420");
+        check("fd00::7420", "[fd00::7420]:7420");
+        check("[::1:7420]", "[::1:7420]:7420");
+    }
+
+    #[test]
+    fn a_port_after_an_ipv6_address_needs_brackets() {
+        for (text, advice) in [("::1:7420", "[::1]:7420"), ("fd00::5:7421", "[fd00::5]:7421")] {
+            assert!(address(text).unwrap_err().contains(advice), "{text}");
+            let refusal = crate::config::address::Address::with_default_port(text).unwrap_err();
+            assert!(refusal.contains(advice), "{text}");
+        }
     }
 }

@@ -18,7 +18,8 @@ use crate::{
     config::failover::{PAUSED, VMS, opt_in_text},
     connect::Daemon,
     failure::Failure,
-    legible, names,
+    legible,
+    names::{self, Among},
     output::{confirm, remark},
     problem,
     problem::Problem,
@@ -110,7 +111,7 @@ fn warn_of_unreachable(
 }
 
 pub(super) async fn enable(daemon: &Daemon, mut args: Enable) -> Changed {
-    names::resolve(daemon, &mut args.vms).await?;
+    names::select(daemon, &mut args.vms, Among::Listed).await?;
     let listed: Vec<VmInfo> = daemon.ask(&Request::Vms).await?;
     let known = listed.iter().map(|it| (&*it.id, &*it.name)).collect();
     let vms = chosen(&args.vms, &known, "; `lifeboat vms` lists them")?;
@@ -228,8 +229,10 @@ async fn check(
 }
 
 pub(super) async fn disable(daemon: &Daemon, mut words: Vec<String>) -> Changed {
-    names::resolve(daemon, &mut words).await?;
     let state = take(daemon, false).await?;
+    let opted_in = Vec::from_iter(state.vms.iter().map(|it| it.id.clone()));
+    let among = Among::These(&opted_in, "VM that has opted in; `lifeboat failover` lists those");
+    names::select(daemon, &mut words, among).await?;
     let known = state.vms.iter().map(|it| (&*it.id, &*it.name)).collect();
     let vms = chosen(&words, &known, " that has opted in; `lifeboat failover` lists those")?;
     set(daemon, vms.iter().map(|(id, _)| (format!("{VMS}.{id}"), None)).collect()).await?;

@@ -52,7 +52,7 @@ enum Action {
     Enable(Enable),
     /// Opt VMs out, and wait until no host needs a lease for them.
     Disable {
-        /// VMs, by name or UUID.
+        /// VMs, by name, UUID or a pattern such as 'web*'.
         #[arg(value_name = "VM", required = true, value_parser = name)]
         vms: Vec<String>,
         #[command(flatten)]
@@ -66,7 +66,7 @@ enum Action {
 
 #[derive(Debug, Args)]
 struct Enable {
-    /// VMs, by name or UUID.
+    /// VMs, by name, UUID or a pattern such as 'web*'.
     #[arg(value_name = "VM", required = true, value_parser = name)]
     vms: Vec<String>,
     /// If a VM's data is older than this at the loss, wait for an operator instead.

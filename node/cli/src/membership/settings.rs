@@ -7,11 +7,13 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use crate::api::{
+    Request, Status,
     membership::MembershipRequest,
+    replicas::{ReplicaRequest, Replicas},
     settings::{Origin, SettingInfo, Settings, State},
     steering::SteeringRequest,
 };
-use crate::config::shared::{Values, read_file};
+use crate::config::shared::{Setting, Values, read_file};
 use crate::render::table;
 use crate::{
     args::ClientArgs,
@@ -19,6 +21,8 @@ use crate::{
     failure::Failure,
     output::{print, print_json, remark},
     problem,
+    replicas::origins,
+    units::parse_duration,
 };
 
 pub(super) const HELP: &str = "\
@@ -31,8 +35,9 @@ Examples:
   lifeboat config unset site.a.protect.to
   lifeboat config apply shared.toml
 
-The tables link, mapping, replication, monitoring, power, protect and manager can be shared, as can storage.survives, \
-storage.evacuate and failover.lease. A host's file goes before its site's values, and those before the cluster's. Write a list with commas.
+The tables link, mapping, replication, monitoring, power, protect and manager can be shared, as can host.runtime, storage.survives, \
+storage.evacuate and failover.lease. A host's file goes before its site's values, and those before the cluster's. Write a list with commas. \
+For security, hook, routes, confine and power.switch_off stay in each host's file.
 
 Exit status:
   0  the change is stored on this host; members that have yet to confirm it are named
@@ -134,12 +139,14 @@ impl ConfigCommand {
         let values = values.into_iter().map(|(key, value)| (scoped(key), value)).collect();
         refuse_opt_ins(&values)?;
         refuse_if_unknown(&daemon, &values).await?;
-        submit(
-            &daemon,
-            MembershipRequest::ChangeSettings { values, dry_run: args.dry_run },
-            args.client.json,
-        )
-        .await
+        refuse_for_older_hosts(&daemon, &values).await?;
+        let effects = effects_on_vms(&daemon, &values).await;
+        let request = MembershipRequest::ChangeSettings { values, dry_run: args.dry_run };
+        submit(&daemon, request, args.client.json).await?;
+        crate::connect::optional("which VMs the change affects", effects)
+            .iter()
+            .for_each(|it| remark(it));
+        Ok(())
     }
 }
 
@@ -167,6 +174,46 @@ async fn refuse_if_unknown(daemon: &Daemon, values: &Values) -> Result<(), Failu
         return Ok(());
     };
     let older: Vec<String> = daemon.ask(&SteeringRequest::HostsWithoutSurvives {}).await?;
+    refuse_unknown_on(&older, key)
+}
+
+/// The same for what release 0.3.0 does not know.
+async fn refuse_for_older_hosts(daemon: &Daemon, values: &Values) -> Result<(), Failure> {
+    if !values.iter().any(|(key, value)| key.ends_with("host.runtime") && value.is_some()) {
+        return Ok(());
+    }
+    let all: Replicas = daemon.ask(&ReplicaRequest::Replicas { local: false }).await?;
+    refuse_unknown_on(&all.older_hosts, "host.runtime")
+}
+
+/// Names the VMs that a change of `[protect]` does not reach, and those whose recovery points it deletes.
+async fn effects_on_vms(daemon: &Daemon, values: &Values) -> Result<Vec<String>, Failure> {
+    let changes = Vec::from_iter(values.iter().filter_map(|(key, value)| {
+        let name = key.rsplit_once("protect.").map(|it| it.1).filter(|it| *it != "to")?;
+        let number =
+            |text: &str| text.parse().ok().or_else(|| Some(parse_duration(text).ok()?.as_secs()));
+        Some((key.parse::<Setting>().ok()?.site, name, value.as_deref().and_then(number)))
+    }));
+    if changes.is_empty() {
+        return Ok(Vec::new());
+    }
+    let all: Replicas = daemon.ask(&ReplicaRequest::Replicas { local: false }).await?;
+    let hosts = daemon.ask::<Status>(&Request::Status).await?.hosts;
+    let effects = changes.into_iter().flat_map(|(site, name, value)| {
+        let is_there = |host: &String| {
+            site.as_ref()
+                .is_none_or(|site| hosts.iter().any(|it| it.name == *host && it.site == *site))
+        };
+        origins::effects(
+            &Vec::from_iter(all.replicas.iter().filter(|it| is_there(&it.host))),
+            name,
+            value,
+        )
+    });
+    Ok(effects.collect())
+}
+
+fn refuse_unknown_on(older: &[String], key: &str) -> Result<(), Failure> {
     if older.is_empty() {
         return Ok(());
     }

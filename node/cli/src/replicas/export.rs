@@ -41,7 +41,7 @@ Exit status:
 #[derive(Debug, Args)]
 #[command(after_long_help = HELP)]
 pub(crate) struct ExportArgs {
-    /// A name or UUID.
+    /// A name, a UUID, or a pattern that matches one VM.
     #[arg(value_parser = name, required_unless_present = "kept")]
     pub(super) vm: Option<String>,
     /// The newest point that is no later than this UTC time or age [default: the latest].
@@ -125,10 +125,7 @@ fn sync_directory(file: &Path) -> io::Result<()> {
 
 fn of_kept(file: &Path, args: &ExportArgs) -> Result<PathBuf, Failure> {
     let file = file.canonicalize().map_err(|error| {
-        Failure::Usage(format!(
-            "{}: {error}; `lifeboat doctor` lists the kept disks",
-            file.display()
-        ))
+        Failure::Usage(format!("{}: {error}; `lifeboat kept` lists the kept disks", file.display()))
     })?;
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     // A guest can write a qcow2 header to its raw disk, and name any file of the host in it.

@@ -3,15 +3,16 @@
 use clap::Args;
 
 use super::{
+    origins,
     overview::{PATIENT, evacuation_times},
     request,
 };
 use crate::{
     api::replicas::{ReplicaRequest, Replicas},
-    args::ClientArgs,
+    args::{ClientArgs, values::name},
     connect::Daemon,
     failure::Failure,
-    legible,
+    legible, names,
     output::{print, print_json},
     problem,
     problem::Problem,
@@ -30,6 +31,9 @@ AGE is the age of the recovery point: a recovery would lose the writes since. A 
 intervals and a minute. PENDING estimates what the next round has to go through. TESTED is when `recover --test` last passed. The evacuation times are those of a plan \
 without destination checks.
 
+Below the table stand the interval and the retention of the VMs, each with where it comes from: given for the VM, the \
+file of its host, its site, the cluster, or the default.
+
 States:
   idle         the next round is not due yet
   waiting      a round waits for its turn, a retry, the replica's host or the end of an evacuation
@@ -45,12 +49,24 @@ Exit status:
 #[derive(Debug, Args)]
 #[command(after_long_help = HELP)]
 pub(crate) struct ReplicasArgs {
+    /// Only these VMs, by name, UUID or a pattern such as 'web*'.
+    #[arg(value_name = "VM", value_parser = name)]
+    pub(super) vms: Vec<String>,
     #[command(flatten)]
     pub(super) client: ClientArgs,
 }
 
 pub(super) async fn run(daemon: &Daemon, args: &ReplicasArgs) -> Result<(), Failure> {
-    let all: Replicas = request(daemon, &ReplicaRequest::Replicas { local: false }).await?;
+    let mut all: Replicas = request(daemon, &ReplicaRequest::Replicas { local: false }).await?;
+    if !args.vms.is_empty() {
+        let listed = all.replicas.iter().map(|it| (&it.id, &it.name));
+        names::refuse_unlisted(
+            &args.vms,
+            listed,
+            "with a replica; `lifeboat replicas` lists them",
+        )?;
+        all.replicas.retain(|it| names::is_selected(&args.vms, &it.id, &it.name));
+    }
     let mut problems: Vec<Problem> = problems(&all.replicas).collect();
     if !all.unreachable.is_empty() {
         problems.push(problem!(
@@ -69,6 +85,7 @@ pub(super) async fn run(daemon: &Daemon, args: &ReplicasArgs) -> Result<(), Fail
         true => "No replicas. To create one: `lifeboat protect VM --to SITE`.".to_owned(),
         false => replica_table(&all.replicas),
     }];
+    parts.extend(origins::section(&all.replicas));
     parts.extend(Problem::join(&problems, "\n! ").map(|all| format!("! {all}")));
     parts.extend(all.replicas.iter().flat_map(warnings).reduce(|all, one| all + "\n" + &one));
     if !times.is_empty() {

@@ -4,8 +4,10 @@ mod drill;
 mod export;
 pub(super) mod gate;
 mod host_shutdown;
+mod kept;
 mod list;
 pub(super) mod operation;
+pub(super) mod origins;
 pub(super) mod overview;
 pub(super) mod owners;
 mod permit;
@@ -27,6 +29,7 @@ use super::{
     args::{ClientArgs, values::name},
     connect::Daemon,
     failure::Failure,
+    names::{self, Among},
 };
 use crate::{
     api::compat::is_unknown_op,
@@ -43,6 +46,7 @@ pub(super) enum StandbyCommand {
     Points(points::PointsArgs),
     Recover(recover::RecoverArgs),
     Export(export::ExportArgs),
+    Kept(kept::KeptArgs),
     Owners(owners::OwnersArgs),
     Resolve(owners::ResolveArgs),
     Unfence(unfence::UnfenceArgs),
@@ -59,6 +63,7 @@ impl StandbyCommand {
             Self::Recover(args) => args.client.json,
             Self::Points(args) => args.client.json,
             Self::Export(args) => args.client.json,
+            Self::Kept(args) => args.client.json,
             Self::Owners(args) => args.client.json,
             Self::Resolve(args) => args.client.json,
             Self::Unfence(args) => args.json,
@@ -66,29 +71,38 @@ impl StandbyCommand {
         }
     }
 
-    /// The VMs that it names, and the daemon that knows them.
-    fn vms(&mut self) -> Option<(&mut [String], ClientArgs)> {
-        Some(match self {
-            Self::Protect(args) => (&mut args.chosen.vms, args.client.clone()),
-            Self::Unprotect(args) => (&mut args.chosen.vms, args.client.clone()),
-            Self::Recover(args) => (&mut args.vms, args.client.clone()),
-            Self::Points(args) => (&mut args.vms, args.client.clone()),
-            Self::Export(args) => (args.vm.as_mut_slice(), args.client.clone()),
-            Self::Resolve(args) => (std::slice::from_mut(&mut args.vm), args.client.clone()),
-            Self::Unfence(args) => (&mut args.vms, ClientArgs { socket: None, json: false }),
-            Self::Replicas(_) | Self::Owners(_) | Self::LibvirtHook(_) | Self::HostShutdown(_) => {
-                return None;
+    /// Replaces names and patterns by what the daemon takes. `unfence` and `kept` do that themselves.
+    async fn select(&mut self, config: Option<&Path>) -> Result<(), Failure> {
+        let daemon = |client: &ClientArgs| Daemon::find(client, config);
+        let protected = Among::Protected(&[]);
+        let (vms, client, among) = match self {
+            Self::Protect(args) => (&mut args.chosen.vms, &args.client, Among::Listed),
+            Self::Unprotect(args) => (&mut args.chosen.vms, &args.client, Among::All),
+            Self::Replicas(args) => (&mut args.vms, &args.client, protected),
+            Self::Points(args) => (&mut args.vms, &args.client, protected),
+            Self::Owners(args) => (&mut args.vms, &args.client, Among::All),
+            Self::Recover(args) => {
+                let among = match args.test || args.from.is_empty() {
+                    true => Among::Protected(&args.from),
+                    false => Among::At(&args.from),
+                };
+                (&mut args.vms, &args.client, among)
             }
-        })
+            Self::Export(export::ExportArgs { vm: Some(vm), client, .. }) => {
+                return names::select_one(&daemon(client)?, vm, protected).await;
+            }
+            Self::Resolve(args) => {
+                let among = Among::At(std::slice::from_ref(&args.keep));
+                return names::select_one(&daemon(&args.client)?, &mut args.vm, among).await;
+            }
+            _ => return Ok(()),
+        };
+        names::select(&daemon(client)?, vms, among).await
     }
 
     pub(super) async fn run(mut self, config: Option<&Path>) -> Result<(), Failure> {
         let daemon = |client: &ClientArgs| Daemon::find(client, config);
-        if let Some((vms, client)) = self.vms().filter(|(vms, _)| !vms.is_empty())
-            && let Ok(daemon) = daemon(&client)
-        {
-            super::names::resolve(&daemon, vms).await?;
-        }
+        self.select(config).await?;
         match self {
             Self::Protect(args) => protect::run(&daemon(&args.client)?, &args).await,
             Self::Unprotect(args) => unprotect::run(&daemon(&args.client)?, &args).await,
@@ -96,9 +110,10 @@ impl StandbyCommand {
             Self::Recover(args) => recover::run(&daemon(&args.client)?, &args).await,
             Self::Points(args) => points::run(&daemon(&args.client)?, &args).await,
             Self::Export(args) => export::run(&args, config).await,
+            Self::Kept(args) => kept::run(&daemon(&args.client)?, args).await,
             Self::Owners(args) => owners::list(&daemon(&args.client)?, &args).await,
             Self::Resolve(args) => owners::resolve(&daemon(&args.client)?, &args).await,
-            Self::Unfence(args) => unfence::run(&args, config).await,
+            Self::Unfence(args) => unfence::run(args, config).await,
             Self::LibvirtHook(args) => gate::hook(&args, config).await,
             Self::HostShutdown(_) => host_shutdown::run(config).await,
         }
@@ -109,7 +124,7 @@ impl StandbyCommand {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(super) struct ChosenArgs {
-    /// VMs, by name or UUID.
+    /// VMs, by name, UUID or a pattern such as 'web*'.
     #[arg(value_name = "VM", value_parser = name)]
     vms: Vec<String>,
     /// Also the VMs of this group. May be repeated.

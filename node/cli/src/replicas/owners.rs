@@ -9,7 +9,7 @@ use crate::{
     args::{ClientArgs, values::name},
     connect::Daemon,
     failure::Failure,
-    legible,
+    legible, names,
     output::{can_ask, no_terminal, print, print_json},
     problem,
     problem::Problem,
@@ -52,6 +52,9 @@ Exit status:
 #[derive(Debug, Args)]
 #[command(after_long_help = OWNERS_HELP)]
 pub(crate) struct OwnersArgs {
+    /// Only these VMs, by name, UUID or a pattern such as 'web*'.
+    #[arg(value_name = "VM", value_parser = name)]
+    pub(super) vms: Vec<String>,
     #[command(flatten)]
     pub(super) client: ClientArgs,
 }
@@ -60,12 +63,12 @@ pub(crate) struct OwnersArgs {
 #[derive(Debug, Args)]
 #[command(after_long_help = RESOLVE_HELP)]
 pub(crate) struct ResolveArgs {
-    /// The VM, by name or UUID.
+    /// The VM, by name, UUID or a pattern that matches one.
     #[arg(value_parser = name)]
     pub(super) vm: String,
     /// The host whose instance stays.
     #[arg(long, value_name = "HOST", value_parser = name)]
-    keep: String,
+    pub(super) keep: String,
     /// Do not ask for confirmation.
     #[arg(long, short)]
     yes: bool,
@@ -75,6 +78,16 @@ pub(crate) struct ResolveArgs {
 
 pub(super) async fn list(daemon: &Daemon, args: &OwnersArgs) -> Result<(), Failure> {
     let mut all: Owners = daemon.ask(&OwnerRequest::Owners {}).await.map_err(reworded)?;
+    if !args.vms.is_empty() {
+        let listed = all.vms.iter().map(|it| (&it.id, &it.name));
+        names::refuse_unlisted(
+            &args.vms,
+            listed,
+            "with a recorded owner; `lifeboat owners` lists them",
+        )?;
+        all.vms.retain(|it| names::is_selected(&args.vms, &it.id, &it.name));
+        all.fenced.retain(|fenced| all.vms.iter().any(|it| it.name == fenced.name));
+    }
     all.vms.sort_by(|one, other| one.name.cmp(&other.name));
     if args.client.json {
         return print_json(&all);

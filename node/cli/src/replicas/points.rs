@@ -47,7 +47,7 @@ const CLOCKS_AGREE_WITHIN_MS: u64 = 60_000;
 #[derive(Debug, Args)]
 #[command(after_long_help = HELP)]
 pub(crate) struct PointsArgs {
-    /// Only these VMs, by name or UUID.
+    /// Only these VMs, by name, UUID or a pattern such as 'web*'.
     #[arg(value_name = "VM", value_parser = name)]
     pub(super) vms: Vec<String>,
     #[command(flatten)]
@@ -65,19 +65,35 @@ fn unix_ms(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
-/// The value of `--at`, in Unix milliseconds. A time without a zone is refused, since it may be meant as local.
+/// The value of `--at`, in Unix milliseconds.
 pub(super) fn parse_at(text: &str) -> Result<u64, String> {
     let (text, now) = (text.trim(), SystemTime::now());
     let age =
         Some(text.trim_end_matches("ago").trim()).filter(|it| it.ends_with(char::is_alphabetic));
-    let exact = parse_with_zone(&text.replacen(' ', "T", 1));
-    match exact.or_else(|| now.checked_sub(parse_duration(age?).ok()?)) {
-        None => Err("give a time in UTC as `lifeboat points` shows it, such as 2026-03-01T09:14:07Z, a time with an offset such as +01:00, or an age such as 90m".into()),
+    let exact = parse_time(text);
+    match exact.map(|it| it.0).or_else(|| now.checked_sub(parse_duration(age?).ok()?)) {
+        None => Err("give a time in UTC such as '2026-03-01 09:14' or 2026-03-01T09:14:07Z, a time with an offset such as 2026-03-01T10:14+01:00, or an age such as 90m".into()),
         // `lifeboat points` shows fractions, and its points may be dated in the future.
         Some(time) if time > now + Duration::from_secs(300) && !text.contains('.') => Err("that is in the future; times are in UTC".into()),
-        // A whole second includes its fractions.
-        Some(time) => Ok(unix_ms(time) + if exact.is_some() && !text.contains('.') { 999 } else { 0 }),
+        Some(time) => {
+            // It may be meant as local time, which would choose another point.
+            if exact.is_some_and(|(_, has_zone)| !has_zone) {
+                remark(&format!("The time {text} is taken as UTC. For local time, add its offset, such as +01:00."));
+            }
+            // A whole second includes its fractions.
+            Ok(unix_ms(time) + if exact.is_some() && !text.contains('.') { 999 } else { 0 })
+        }
     }
+}
+
+/// A time of RFC 3339 whose seconds and zone may be left out, and whether it has a zone.
+fn parse_time(text: &str) -> Option<(SystemTime, bool)> {
+    let (date, rest) = text.split_once(['T', ' '])?;
+    let end = rest.find(|sign: char| !sign.is_ascii_digit() && !":.".contains(sign));
+    let (clock, zone) = rest.split_at(end.unwrap_or(rest.len()));
+    let seconds = if clock.len() == "00:00".len() { ":00" } else { "" };
+    let offset = Some(zone.trim()).filter(|it| !["", "UTC"].contains(it)).unwrap_or("Z");
+    Some((parse_with_zone(&format!("{date}T{clock}{seconds}{offset}"))?, !zone.is_empty()))
 }
 
 /// A time of RFC 3339, in UTC or with an offset.
@@ -182,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_needs_its_zone_and_an_age_its_unit() {
+    fn a_time_needs_its_date_and_an_age_its_unit() {
         assert_eq!(parse_at(&instant(1_700_000_000_123)), Ok(1_700_000_000_123));
         assert_eq!(parse_at("2023-11-14 22:13:20Z"), Ok(1_700_000_000_999));
         for local in ["2023-11-14T23:13:20+01:00", "2023-11-14T18:43:20-03:30"] {
@@ -191,7 +207,19 @@ mod tests {
         assert!(parse_at("2023-11-14T23:13:20+25:00").is_err());
         assert_eq!(parse_at("2100-01-01T00:00:00.001Z"), Ok(4_102_444_800_001));
         assert!(parse_at("2h ago").unwrap() < parse_at("90m").unwrap());
-        for text in ["2023-11-14T22:13:20", "3", "", "yesterday", "9999-01-01T00:00:00Z"] {
+        for minute in ["2023-11-14 22:13", "2023-11-14T23:13+01:00", "2023-11-14 22:13:00 UTC"] {
+            assert_eq!(parse_at(minute), Ok(1_699_999_980_999), "{minute}");
+        }
+        for text in [
+            "22:13",
+            "2023-11-14 22",
+            "2023-11-14 22:13 CET",
+            "2023-11-14 25:00",
+            "3",
+            "",
+            "yesterday",
+            "9999-01-01T00:00:00Z",
+        ] {
             assert!(parse_at(text).is_err(), "{text}");
         }
     }

@@ -3,11 +3,11 @@
 use clap::{Args, builder::BoolishValueParser};
 use lifeboat_protocol::{codes::Code, shell};
 
-use super::{ChosenArgs, fail_with, request, wait};
+use super::{ChosenArgs, fail_with, origins, request, wait};
 use crate::{
     api::{
         at_risk::AtRiskInfo,
-        replicas::{Changed, Keep, Protect, ReplicaInfo},
+        replicas::{Changed, Keep, Protect, ProtectKey, ReplicaInfo},
     },
     args::{ClientArgs, values::name},
     connect::Daemon,
@@ -16,7 +16,7 @@ use crate::{
     output::{print, print_json, remark},
     problem::Problem,
     render::{
-        replicas::{span, title, warnings},
+        replicas::{title, warnings},
         words::{size, time},
     },
     units::{ByteSize, parse_duration},
@@ -24,17 +24,23 @@ use crate::{
 
 const HELP: &str = "\
 Examples:
-  lifeboat protect web db --to b --wait
+  lifeboat protect web db --wait
+  lifeboat protect 'web*' --to b
   lifeboat protect --group shop --to b2 --every 1m
   lifeboat protect --from a --to b
   lifeboat protect db --verify
   lifeboat protect db --pause
   lifeboat protect db --keep-recent 6 --keep-hourly 24 --keep-daily 7
+  lifeboat protect db --every site --keep-hourly site
 
 The first round copies the VM's disks to a host that could run it; later rounds send what has changed. \
 An evacuation then sends only the last changes, and `lifeboat recover` can start the VM if its host is lost. \
 A VM has no recovery point until its first round completes. Disks on shared storage are not replicated; a warning \
 names them, unless the setting storage.survives declares that they outlast their site.
+
+An interval or a count that you do not give follows the setting `protect.every` or `protect.keep_...` of the VM's site; \
+see `lifeboat config`. One that you give stays with the VM, until you give `site` in its place. A move to another host \
+never lengthens the interval or lowers a count that a setting has given.
 
 For a VM that is protected already, this changes the given settings and starts a round. \
 Replication continues if this command is interrupted.
@@ -53,27 +59,27 @@ const LONGEST_INTERVAL_S: u64 = 365 * 86_400;
 pub(crate) struct ProtectArgs {
     #[command(flatten)]
     pub(super) chosen: ChosenArgs,
-    /// Where the replicas are kept. Not needed for a VM that is protected already.
+    /// Where the replicas are kept [default: as before, the site's protect.to, or the only other site].
     #[arg(long, value_name = "SITE|HOST", value_parser = name)]
     to: Option<String>,
-    /// The interval between recovery points, at least 1s [default: as before, or 5m].
-    #[arg(long, value_name = "DURATION", value_parser = interval_s, allow_hyphen_values = true)]
-    every: Option<u64>,
-    /// Keep so many recovery points before the latest [default: as before, or 0].
-    #[arg(long, value_name = "N")]
-    keep_recent: Option<u8>,
+    /// The interval between recovery points, at least 1s [default: as before, the site's, or 5m].
+    #[arg(long, value_name = "DURATION|site", value_parser = interval, allow_hyphen_values = true)]
+    every: Option<Choice<u64>>,
+    /// Keep so many recovery points before the latest [default: as before, the site's, or 0].
+    #[arg(long, value_name = "N|site", value_parser = count)]
+    keep_recent: Option<Choice<u8>>,
     /// Also keep the first point of each of so many hours.
-    #[arg(long, value_name = "N")]
-    keep_hourly: Option<u8>,
+    #[arg(long, value_name = "N|site", value_parser = count)]
+    keep_hourly: Option<Choice<u8>>,
     /// Also keep the first point of each of so many days.
-    #[arg(long, value_name = "N")]
-    keep_daily: Option<u8>,
+    #[arg(long, value_name = "N|site", value_parser = count)]
+    keep_daily: Option<Choice<u8>>,
     /// Also keep the first point of each of so many weeks.
-    #[arg(long, value_name = "N")]
-    keep_weekly: Option<u8>,
+    #[arg(long, value_name = "N|site", value_parser = count)]
+    keep_weekly: Option<Choice<u8>>,
     /// Also keep the first point of each of so many months.
-    #[arg(long, value_name = "N")]
-    keep_monthly: Option<u8>,
+    #[arg(long, value_name = "N|site", value_parser = count)]
+    keep_monthly: Option<Choice<u8>>,
     /// The most space for each VM's earlier points, such as 50GiB, or `unlimited`.
     #[arg(long, value_name = "SIZE", value_parser = space_bytes)]
     keep_space: Option<u64>,
@@ -111,15 +117,56 @@ fn space_bytes(text: &str) -> Result<u64, String> {
     }
 }
 
-fn retention(ReplicaInfo { keep, together, .. }: &ReplicaInfo) -> String {
-    let counts = keep.counts().map(|(count, kind)| format!("{count} {kind}"));
-    let Some(counts) = counts.reduce(|all, one| all + ", " + &one) else { return String::new() };
-    let space =
-        keep.space_bytes.map(|bytes| format!(", within {}", size(bytes))).unwrap_or_default();
-    format!(
-        "{}. Earlier points kept: {counts}{space}",
-        if *together { ", together with its group" } else { "" }
-    )
+/// The value of a flag that can also be `site`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Choice<T> {
+    Value(T),
+    Site,
+}
+
+impl<T> Choice<T> {
+    fn parse(text: &str, value: impl Fn(&str) -> Result<T, String>) -> Result<Self, String> {
+        match text.eq_ignore_ascii_case("site") {
+            true => Ok(Self::Site),
+            false => value(text).map(Self::Value).map_err(|why| format!("{why}; or give `site`")),
+        }
+    }
+
+    fn value(self) -> Option<T> {
+        match self {
+            Self::Value(value) => Some(value),
+            Self::Site => None,
+        }
+    }
+}
+
+fn count(text: &str) -> Result<Choice<u8>, String> {
+    Choice::parse(text, |text| text.parse().map_err(|_| "it must be a number from 0 to 150".into()))
+}
+
+fn interval(text: &str) -> Result<Choice<u64>, String> {
+    Choice::parse(text, interval_s)
+}
+
+impl ProtectArgs {
+    /// The values that are to follow the site again.
+    fn follow(&self) -> Vec<ProtectKey> {
+        let counts = [
+            self.keep_recent,
+            self.keep_hourly,
+            self.keep_daily,
+            self.keep_weekly,
+            self.keep_monthly,
+        ];
+        let follows = [self.every == Some(Choice::Site)]
+            .into_iter()
+            .chain(counts.map(|it| it == Some(Choice::Site)));
+        ProtectKey::ALL
+            .into_iter()
+            .zip(follows)
+            .filter_map(|((key, _), follows)| follows.then_some(key))
+            .collect()
+    }
 }
 
 fn interval_s(text: &str) -> Result<u64, String> {
@@ -133,17 +180,20 @@ fn interval_s(text: &str) -> Result<u64, String> {
 pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failure> {
     let (chosen, to) = (args.chosen.chosen(), args.to.clone());
     let keep = Keep {
-        recent: args.keep_recent,
-        hourly: args.keep_hourly,
-        daily: args.keep_daily,
+        recent: args.keep_recent.and_then(Choice::value),
+        hourly: args.keep_hourly.and_then(Choice::value),
+        daily: args.keep_daily.and_then(Choice::value),
         space_bytes: args.keep_space,
-        weekly: args.keep_weekly,
-        monthly: args.keep_monthly,
+        weekly: args.keep_weekly.and_then(Choice::value),
+        monthly: args.keep_monthly.and_then(Choice::value),
     };
     let protect = Protect {
         chosen,
         to,
-        every_s: args.every,
+        every_s: args.every.and_then(Choice::value),
+        follow: args.follow(),
+        // These flags are about a replica that exists.
+        default_to: args.to.is_none() && !(args.pause || args.resume || args.verify),
         verify: args.verify,
         keep,
         together: args.together,
@@ -170,7 +220,7 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
             .push(Problem::other("no VM matches, so none was protected; see `lifeboat vms`"));
     }
     let say = |text: &str| if args.client.json { Ok(()) } else { print(&legible::name(text)) };
-    for one @ ReplicaInfo { name, host, replica_host, every_s, .. } in &changed.replicas {
+    for one @ ReplicaInfo { name, host, replica_host, .. } in &changed.replicas {
         if one.paused {
             say(&format!(
                 "Replication of {name} to {replica_host} is paused. To continue: lifeboat protect --resume {}",
@@ -178,11 +228,7 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
             ))?;
             continue;
         }
-        say(&format!(
-            "{name} on {host} replicates to {replica_host} every {}{}.",
-            span(*every_s),
-            retention(one)
-        ))?;
+        say(&format!("{name} on {host} replicates to {replica_host} {}", origins::terms(one)))?;
         if !one.excluded_disks.is_empty() {
             say(&format!("Not replicated: {}.", one.excluded_disks.join(", ")))?;
         }

@@ -72,12 +72,12 @@ Exit status:
 #[derive(Debug, Args)]
 #[command(after_long_help = HELP)]
 pub(crate) struct RecoverArgs {
-    /// Only these VMs, by name or UUID [default: all that the lost hosts had].
+    /// Only these VMs, by name, UUID or a pattern such as 'web*' [default: all that the lost hosts had].
     #[arg(value_name = "VM", value_parser = name)]
     pub(super) vms: Vec<String>,
     /// The lost site or host. May be repeated.
     #[arg(long, required_unless_present_any = ["test", "replace", "resume"], value_name = "SITE|HOST", value_delimiter = ',', value_parser = name)]
-    from: Vec<String>,
+    pub(super) from: Vec<String>,
     /// A site or host that may start VMs. May be repeated [default: all reachable hosts].
     #[arg(long, value_name = "SITE|HOST", value_delimiter = ',', value_parser = name)]
     to: Vec<String>,
@@ -104,7 +104,7 @@ pub(crate) struct RecoverArgs {
     yes: bool,
     /// Only boot and check copies [default: of all protected VMs].
     #[arg(long, conflicts_with_all = ["replace", "source_is_off", "without", "not_held", "dry_run"])]
-    test: bool,
+    pub(super) test: bool,
     /// With --test: leave the copies running.
     #[arg(long)]
     keep: bool,

@@ -15,7 +15,7 @@ use crate::{
     control::ClientError,
     failure::Failure,
     gate::Gate,
-    legible,
+    legible, names,
     output::{can_ask, no_terminal, print, print_json, remark},
     problem::Problem,
     question::{Question, list},
@@ -51,7 +51,7 @@ const RISK: &str =
 #[derive(Debug, Args)]
 #[command(after_long_help = HELP)]
 pub(crate) struct UnfenceArgs {
-    /// VMs, by name.
+    /// VMs, by name, UUID or a pattern such as 'web*'.
     #[arg(value_name = "VM", required_unless_present = "all", value_parser = name)]
     pub(super) vms: Vec<String>,
     /// All VMs that are held on this host. One that another host is known to have taken must be named.
@@ -68,14 +68,23 @@ pub(crate) struct UnfenceArgs {
     pub(super) json: bool,
 }
 
-pub(super) async fn run(args: &UnfenceArgs, config: Option<&Path>) -> Result<(), Failure> {
+pub(super) async fn run(mut args: UnfenceArgs, config: Option<&Path>) -> Result<(), Failure> {
     if args.yes || !can_ask() {
         remark(&format!("warning: {RISK}"));
         args.yes.then_some(()).ok_or_else(no_terminal)?;
     }
     let (gate, daemon) = (gate::open(config), deciding_daemon(config).await);
     let refused = gate.refused();
-    let Unfencing { vms, silent } = check(args, daemon.as_ref(), &gate).await?;
+    let held = match &daemon {
+        Some(daemon) if args.vms.iter().any(|it| names::is_pattern(it)) => {
+            let owners: Owners = daemon.ask(&OwnerRequest::Owners {}).await?;
+            owners.fenced.into_iter().map(|it| it.name).collect()
+        }
+        _ => Vec::from_iter(refused.keys().cloned()),
+    };
+    let what = "VM that is held or fenced on this host";
+    names::select_names(daemon.as_ref(), &mut args.vms, &held, what).await?;
+    let Unfencing { vms, silent } = check(&args, daemon.as_ref(), &gate).await?;
     let mut done = Unfenced::default();
     let (mut vms, refusals): (Vec<_>, Vec<_>) =
         vms.into_iter().partition(|it| it.refusal.is_none());

@@ -11,17 +11,20 @@ mod setting;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use self::merge::Merged;
 pub use self::{
     log::{Body, Entry, Log, Values},
-    setting::{Setting, flatten, read_file},
+    setting::{Setting, flatten, read_file, set_in_file},
 };
 use super::{
     Config, ConfigError, Source, file,
     members::{Key, store},
 };
+
+/// The file with the shared settings, why some of those are left out, and the keys of those that are in it.
+type MergedText = (String, BTreeMap<String, String>, BTreeSet<String>);
 
 impl Config {
     #[doc(hidden)]
@@ -29,15 +32,14 @@ impl Config {
         store::require(&self.state_dir, Key(self.own_node().peer))
     }
 
-    /// The file with the shared settings, and why some of those are left out.
-    pub(super) fn merged_text(&self) -> Result<(String, BTreeMap<String, String>), ConfigError> {
+    pub(super) fn merged_text(&self) -> Result<MergedText, ConfigError> {
         let log = self.shared_log()?;
         if log.is_empty() {
-            return Ok((file::read(&self.file)?, BTreeMap::new()));
+            return Ok((file::read(&self.file)?, BTreeMap::new(), BTreeSet::new()));
         }
         let (local, stored) = Source::load_local(&self.file)?;
-        let Merged { source, skipped, .. } = local.with_shared(&stored, &log);
-        Ok((source.text, skipped))
+        let Merged { source, skipped, applied } = local.with_shared(&stored, &log);
+        Ok((source.text, skipped, applied))
     }
 }
 

@@ -4,7 +4,8 @@ use std::{collections::BTreeMap, fmt, path::Path, str::FromStr};
 
 use toml::{Table, Value};
 
-const SECTIONS: [(&str, &str); 7] = [
+const SECTIONS: [(&str, &str); 8] = [
+    ("host", "runtime"),
     ("replication", "ceiling schedule boot_without_peers"),
     ("monitoring", "listen readiness_interval"),
     ("power", "ups min_supplies evacuate_after evacuate_from evacuate_to restart shutdown_wait"),
@@ -87,6 +88,12 @@ impl FromStr for Setting {
             (["power", "switch_off"], _) => {
                 return refused("only a host's own file can allow it to switch off");
             }
+            (["hook" | "routes" | "confine", ..], _) => {
+                return refused(&format!(
+                    "for security, no other host may set a command to run or widen what this one accepts; edit [{}] in each host's own file",
+                    rest[0]
+                ));
+            }
             (_, Some(keys)) => {
                 return refused(&format!(
                     "the shared keys of {} are {}",
@@ -96,7 +103,7 @@ impl FromStr for Setting {
             }
             _ => {
                 return refused(
-                    "only link, mapping, replication, monitoring, power, protect, manager, failover, storage.survives and storage.evacuate can; all else stays in each host's file",
+                    "only link, mapping, replication, monitoring, power, protect, manager, failover, host.runtime, storage.survives and storage.evacuate can; all else stays in each host's file",
                 );
             }
         };
@@ -120,7 +127,10 @@ impl Setting {
 
     /// Adds it to a valid file, unless that has it. Returns whether it did.
     pub(super) fn add_to(&self, file: &mut Table, value: &str) -> bool {
-        let list = |text: &str| Value::from(Vec::from_iter(text.split(',').map(str::trim)));
+        let list = |text: &str| match self.key[0].as_str() {
+            "schedule" => Value::from(schedule_entries(text)),
+            _ => Value::from(Vec::from_iter(text.split(',').map(str::trim))),
+        };
         let (name, sites) = (&self.table[0], &self.table[1..]);
         let identity = match sites {
             [from, to] => vec![("from", from.as_str().into()), ("to", list(to))],
@@ -138,12 +148,39 @@ impl Setting {
             let Value::Table(table) = place else { return false };
             place = table.entry(key).or_insert(Table::new().into());
         }
-        let is_absent = place.is_table();
+        let is_absent = place.is_table() || is_placeholder(&self.key[0], &plain(place));
         if is_absent {
             *place = if LISTS.contains(&self.key[0].as_str()) { list(value) } else { value.into() };
         }
         is_absent
     }
+}
+
+/// `lifeboat init` writes `runtime = "unknown"` into every file, which must not hide the shared value.
+fn is_placeholder(key: &str, value: &str) -> bool {
+    key == "runtime" && value.eq_ignore_ascii_case("unknown")
+}
+
+/// Splits at the commas between entries, and not at those between days.
+fn schedule_entries(text: &str) -> Vec<String> {
+    let mut entries = Vec::<String>::new();
+    for part in text.split(',').map(str::trim) {
+        match entries.last_mut().filter(|it| !it.contains(':')) {
+            Some(days) => *days += &format!(",{part}"),
+            None => entries.push(part.into()),
+        }
+    }
+    entries
+}
+
+/// The values of a host's file that `lifeboat config show` lists.
+pub fn set_in_file(text: &str) -> BTreeMap<String, String> {
+    let mut all = flatten(text).unwrap_or_default();
+    all.retain(|key, value| match key.parse::<Setting>() {
+        Ok(setting) => !is_placeholder(&setting.key[0], value),
+        Err(_) => key == "power.switch_off",
+    });
+    all
 }
 
 /// The values of a file that is to be shared.

@@ -72,6 +72,29 @@ fn the_file_goes_before_the_site_and_that_before_the_cluster() {
 }
 
 #[test]
+fn a_shared_runtime_replaces_only_an_unknown_one() {
+    let mut log = Log::default();
+    set(&mut log, 1, "host.runtime=20m");
+    for (own, seconds, listed) in [("unknown", 1200, 0), ("5m", 300, 1)] {
+        let local = source(&format!("[host]\nruntime = '{own}'"));
+        let merged = local.with_shared(&Stored::default(), &log).source;
+        assert_eq!(merged.config.host.runtime.map(|it| it.as_secs()), Some(seconds));
+        assert_eq!(super::set_in_file(&local.text).len(), listed);
+    }
+}
+
+#[test]
+fn a_comma_between_days_does_not_end_an_entry_of_a_schedule() {
+    let (setting, mut file) =
+        ("replication.schedule".parse::<Setting>().unwrap(), toml::Table::new());
+    setting.add_to(&mut file, "sat,sun 08:00-18:00 1Mbit/s, mon, wed 09:00-10:00 2 Mbit/s");
+    assert_eq!(
+        file["replication"]["schedule"],
+        toml::Value::from(vec!["sat,sun 08:00-18:00 1Mbit/s", "mon,wed 09:00-10:00 2 Mbit/s"])
+    );
+}
+
+#[test]
 fn a_change_is_checked_for_other_sites_and_behind_this_hosts_file() {
     for (pairs, expected) in [
         ("site.b.power.evacuate_after=2m site.b.power.evacuate_to=a", None),
@@ -89,6 +112,11 @@ fn a_change_is_checked_for_other_sites_and_behind_this_hosts_file() {
         ("site.b.storage.survives=all,none", Some("beside other entries")),
         ("storage.directories=/etc", Some("cannot be shared")),
         ("routes.command=/bin/true", Some("cannot be shared")),
+        ("hook.command=/bin/true", Some("for security")),
+        ("confine.paths=/", Some("edit [confine] in each host's own file")),
+        ("site.a.host.runtime=20m", None),
+        ("host.runtime=20", Some("no unit")),
+        ("host.nic=1Gbit/s", Some("cannot be shared")),
     ] {
         let mut log = Log::default();
         let values = set(&mut log, 1, pairs);

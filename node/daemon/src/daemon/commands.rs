@@ -142,15 +142,14 @@ fn report(event: &CommandEvent, node: &Node, client: &Arc<Client>) {
 /// The command, and those of its arguments that are given.
 fn summary(request: &Value) -> String {
     let is_given = |it: &Value| !it.is_null() && *it != false && *it != json!([]);
-    let arguments = request
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter(|(key, it)| !["op", "launch"].contains(&key.as_str()) && is_given(it));
+    let arguments = request.as_object().into_iter().flatten().filter(|(key, it)| {
+        !["op", "launch", "default_to"].contains(&key.as_str()) && is_given(it)
+    });
     let command = match request["op"].as_str().unwrap_or("?") {
         "restore_all" => "restore",
         "recover_point" => "recover",
-        "protect_points" | "protect_terms" => "protect",
+        "protect_points" | "protect_terms" | "protect_following" => "protect",
+        "remove_kept_disks" => "kept --remove",
         "test" => "recover --test",
         "end_tests" => "recover --test --clean",
         "measure_link" => "doctor --measure",

@@ -3,10 +3,15 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
-use lifeboat_hypervisor::replicas::Replica;
+use lifeboat_hypervisor::{
+    inheritance::{Key, Source},
+    replicas::{Replica, Terms},
+};
 
 use crate::{
-    api::replicas::{Keep, ReplicaInfo, ReplicaState, Replicas, RoundInfo},
+    api::replicas::{
+        Keep, Origin, ProtectKey, ReplicaInfo, ReplicaState, Replicas, RoundInfo, ValueOrigin,
+    },
     drivers::{
         requests::{Client, RequestError},
         standby::{
@@ -41,6 +46,11 @@ pub(crate) async fn replicas(client: &Client, seen: &Snapshot, local: bool) -> R
             .map(ToString::to_string)
             .collect(),
         protecting: reports.iter().filter(|it| it.1.protects_all).map(|it| it.0.clone()).collect(),
+        older_hosts: reports
+            .iter()
+            .filter(|(_, it)| it.knows_all_terms && it.rule.is_none())
+            .map(|(host, _)| host.clone())
+            .collect(),
     }
 }
 
@@ -145,8 +155,28 @@ pub(crate) fn of_source(host: &str, status: &Status, reports: &Reports) -> Optio
         unbootable: held.flatten().and_then(refusal).is_some(),
         warnings: held.flatten().map(warnings).unwrap_or_default(),
         together: !terms.together.is_empty(),
+        origins: origins(host, terms),
         ..ReplicaInfo::default()
     })
+}
+
+/// Each value that can follow `[protect]`, as the control socket and the driver name it.
+pub(super) fn keys() -> impl Iterator<Item = (ProtectKey, Key)> {
+    ProtectKey::ALL.into_iter().map(|it| it.0).zip(Key::ALL)
+}
+
+fn origins(host: &str, terms: &Terms) -> BTreeMap<ProtectKey, ValueOrigin> {
+    let origin = |source: Source| ValueOrigin {
+        brought_from: source.host().filter(|it| *it != host).map(legible::name),
+        origin: match source {
+            Source::Vm => Origin::Vm,
+            Source::File(_) => Origin::File,
+            Source::Site(_) => Origin::Site,
+            Source::Cluster(_) => Origin::Cluster,
+            _ => Origin::Default,
+        },
+    };
+    keys().map(|(name, key)| (name, origin(terms.source(key)))).collect()
 }
 
 fn detached(host: &str, replica: &Replica) -> ReplicaInfo {

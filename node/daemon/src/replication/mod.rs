@@ -7,6 +7,7 @@ mod confirmations;
 mod declarations;
 mod follow;
 pub(crate) mod interrupted;
+pub(crate) mod kept;
 pub(crate) mod layout;
 pub(crate) mod list;
 pub(crate) mod notes;
@@ -26,10 +27,10 @@ mod upkeep;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, Mutex},
 };
 
-use lifeboat_hypervisor::VmId;
+use lifeboat_hypervisor::{VmId, inheritance::Rule};
 use tokio::task::AbortHandle;
 
 pub(crate) use self::schedule::{Ended, Schedule};
@@ -57,7 +58,8 @@ pub(crate) struct Replication {
     shutdown: HostShutdown,
     /// Held while the promise of absence is read and stored.
     absence: tokio::sync::Mutex<()>,
-    protects_all: AtomicBool,
+    /// This host's `[protect]`.
+    rule: Mutex<Rule>,
 }
 
 impl Replication {
@@ -79,7 +81,7 @@ impl Replication {
             notes: Arc::new(Notes::new(&config.state_dir)),
             shutdown: HostShutdown::default(),
             absence: tokio::sync::Mutex::default(),
-            protects_all: AtomicBool::default(),
+            rule: Mutex::default(),
         })
     }
 

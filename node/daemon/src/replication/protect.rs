@@ -7,6 +7,7 @@ use std::{
 
 use lifeboat_hypervisor::{
     VmId,
+    inheritance::{DEFAULT_EVERY_S, Rule, Source},
     points::{PointInfo, Retention},
     preflight::{Assessment, Finding},
     replicas::Terms,
@@ -32,7 +33,7 @@ use crate::{
         at_risk::{AtRiskInfo, DiskAtRisk},
         compat,
         points::LastTest,
-        replicas::{Changed, Chosen, DEFAULT_EVERY_S, Protect},
+        replicas::{Changed, Chosen, Protect},
     },
     drivers::{
         hypervisor::convert,
@@ -86,7 +87,9 @@ pub(crate) async fn protect(
         )));
     }
     let mut layout = layout::of_replicas(seen, &reports);
-    if request.to.is_some() {
+    let default_site =
+        |vm: &Known| request.default_to.then(|| default_site(seen, &reports, vm)).flatten();
+    if request.to.is_some() || chosen.iter().any(|vm| default_site(vm).is_some()) {
         layout::add_links(&mut layout, client, seen, &reports).await;
     }
     // A move would waste a seed.
@@ -123,9 +126,11 @@ pub(crate) async fn protect(
             if seen.owners.get(&vm.id).is_some_and(|it| it.is_in_conflict) {
                 return Err("it has several owners, and is not replicated until `lifeboat resolve` chooses one".into());
             }
-            let (terms, at_risk) = placing.terms(vm, request.every_s).await?;
-            let mut terms = with_points(terms, &request, &group)?;
-            terms.may_move = may_move.unwrap_or(terms.may_move);
+            let site = default_site(vm);
+            let (terms, at_risk) = placing.terms(vm, site).await?;
+            let rule = reports.get(&vm.host).and_then(|it| it.rule.as_ref());
+            let mut terms = with_points(terms, &request, &group, rule)?;
+            terms.may_move = may_move.or(site.map(|_| !request.seed)).unwrap_or(terms.may_move);
             let forgotten = forget_outdated_test(client, &reports, vm, &terms).await?;
             let loss = lost_points(client, &reports, vm, &terms).await;
             let (holder, terms) = (terms.host.clone(), Some(terms));
@@ -171,6 +176,26 @@ pub(crate) async fn protect(
         }
     }
     Ok(changed)
+}
+
+/// Where a VM gets its first replica if the operator names no place: at `protect.to`, or at the only other site.
+fn default_site<'a>(seen: &'a Snapshot, reports: &'a Reports, vm: &Known) -> Option<&'a str> {
+    let has_any = |it: &Report| {
+        it.replicas.iter().any(|it| it.vm == vm.id)
+            || it
+                .protected
+                .iter()
+                .any(|it| it.protected.vm == vm.id && it.protected.terms.is_some())
+    };
+    // A VM that has just moved is about to get its terms from its former host.
+    if reports.values().any(has_any) {
+        return None;
+    }
+    let own = &seen.host(&vm.host)?.site;
+    let mut others = BTreeSet::from_iter(seen.hosts.iter().map(|it| it.site.as_str()));
+    others.remove(own.as_str());
+    let set = reports.get(&vm.host)?.rule.as_ref().and_then(|it| it.to.as_deref());
+    set.or(others.first().copied().filter(|_| others.len() == 1))
 }
 
 /// A test does not show that the VM boots without a further disk. Returns the result that was forgotten.
@@ -252,8 +277,9 @@ fn note_at_risk(changed: &mut Changed, vm: &Known, at_risk: AtRisk) {
 
 fn with_points(
     mut terms: Terms,
-    Protect { keep, together, paused, seed, to, excluded_disks, .. }: &Protect,
+    Protect { every_s, keep, follow, together, paused, seed, to, excluded_disks, .. }: &Protect,
     group: &BTreeSet<VmId>,
+    rule: Option<&Rule>,
 ) -> Result<Terms, String> {
     if let Some(together) = together {
         terms.together = group.iter().copied().filter(|_| *together).collect();
@@ -270,13 +296,26 @@ fn with_points(
     }
     // Only naming the replica's host again takes back --seed.
     terms.has_seed = *seed || terms.has_seed && to.is_none();
+    if rule.is_none() && !follow.is_empty() {
+        return Err(
+            "its host runs an older lifeboat, where a value cannot follow the site; upgrade it"
+                .into(),
+        );
+    }
+    let counts = [keep.recent, keep.hourly, keep.daily, keep.weekly, keep.monthly];
+    let given = [*every_s].into_iter().chain(counts.map(|count| count.map(u64::from)));
+    for ((name, key), given) in list::keys().zip(given) {
+        let source = match given {
+            Some(_) => Source::Vm,
+            None if follow.contains(&name) => Source::Default,
+            None => terms.source(key),
+        };
+        terms.set(key, given.unwrap_or(terms.value(key)), source);
+    }
+    if let Some(rule) = rule {
+        terms.follow(rule);
+    }
     let kept = &mut terms.retention;
-    (kept.weekly, kept.monthly) =
-        (keep.weekly.unwrap_or(kept.weekly), keep.monthly.unwrap_or(kept.monthly));
-    // A power cut can end a group's round for only some of its members.
-    kept.recent = keep.recent.unwrap_or(kept.recent).max((!terms.together.is_empty()).into());
-    (kept.hourly, kept.daily) =
-        (keep.hourly.unwrap_or(kept.hourly), keep.daily.unwrap_or(kept.daily));
     kept.space_bytes = keep.space_bytes.or(kept.space_bytes).filter(|bytes| *bytes > 0);
     match kept.count() {
         0..=Retention::MOST => Ok(terms),
@@ -547,16 +586,18 @@ impl Placing<'_> {
     }
 
     /// A VM keeps its replica's host, unless the request excludes that or it is unreachable.
-    async fn terms(&mut self, vm: &Known, every_s: Option<u64>) -> Result<(Terms, AtRisk), String> {
+    async fn terms(
+        &mut self,
+        vm: &Known,
+        default_site: Option<&str>,
+    ) -> Result<(Terms, AtRisk), String> {
         let source = self.reports.get(&vm.host).zip(self.seen.host(&vm.host));
         let (report, source) =
             source.ok_or_else(|| format!("{} does not answer; try again", vm.host))?;
         let before = report.protected.iter().find(|it| it.protected.vm == vm.id);
         let before = before.and_then(|it| it.protected.terms.as_ref());
-        let every_s = every_s.or(before.map(|it| it.every_s)).unwrap_or(DEFAULT_EVERY_S);
-        let mut terms =
-            before.cloned().unwrap_or_else(|| Terms::new(String::new(), String::new(), every_s));
-        terms.every_s = every_s;
+        let new = || Terms::new(String::new(), String::new(), DEFAULT_EVERY_S);
+        let terms = before.cloned().unwrap_or_else(new);
         let stays = |host: &str| {
             self.allowed
                 .as_ref()
@@ -567,7 +608,9 @@ impl Placing<'_> {
             return Ok((terms, at_risk));
         }
         let mut replicas = self.reports.values().flat_map(|it| &it.replicas);
-        let allowed = self.allowed.as_ref().ok_or(match replicas.any(|it| it.vm == vm.id) {
+        let of_site = default_site.map(|it| self.seen.named(&[it.to_owned()]));
+        let allowed = self.allowed.clone().map(Ok).or(of_site).transpose()?;
+        let allowed = allowed.ok_or(match replicas.any(|it| it.vm == vm.id) {
             true => "its host does not keep its replica current; try again if it has just moved, or say where with --to",
             false => "it has no replica yet; say where with --to",
         })?;

@@ -1,14 +1,15 @@
 //! What this host tells others about its protected VMs and its replicas.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::sync::Arc;
 
-use lifeboat_hypervisor::{VmId, points::Points};
+use lifeboat_hypervisor::{VmId, inheritance::Rule, points::Points};
 
 use super::Replication;
 use crate::{
     config::Config,
     drivers::{
         hypervisor::convert,
+        lock,
         requests::RequestError,
         standby::{Report, files},
     },
@@ -16,9 +17,9 @@ use crate::{
 };
 
 impl Replication {
-    /// Sets [`Report::protects_all`].
-    pub(crate) fn set_protects_all(&self, is_on: bool) {
-        self.protects_all.store(is_on, Relaxed);
+    /// Sets [`Report::rule`].
+    pub(crate) fn set_rule(&self, rule: Rule) {
+        *lock(&self.rule) = rule;
     }
 
     /// `None` if the last test says nothing about the replica's next points.
@@ -42,6 +43,7 @@ impl Replication {
             let loss = |vm: &VmId| node.loss_after_shutdown(convert::vm_id(*vm));
             vms.into_iter().filter(|vm| loss(vm).is_some_and(|it| it.is_zero())).collect()
         });
+        let rule = lock(&self.rule).clone();
         Ok(Report {
             finals: finals.await,
             protected: self.statuses(),
@@ -52,7 +54,8 @@ impl Replication {
             mirrors_volumes: !config.hypervisor.direct,
             tests,
             unprotected,
-            protects_all: self.protects_all.load(Relaxed),
+            protects_all: rule.to.is_some(),
+            rule: Some(rule),
         })
     }
 }

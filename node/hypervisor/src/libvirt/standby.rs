@@ -1,19 +1,20 @@
 //! The driver's [`Standby`] calls.
 
-use std::{collections::BTreeSet, os::unix::net::UnixStream, sync::Arc};
+use std::{collections::BTreeSet, os::unix::net::UnixStream, path::PathBuf, sync::Arc};
 
 use lifeboat_replica::round::{Outcome, Task};
 use virt::connect::Connect;
 
 use crate::{
     HypervisorError, VmId,
+    kept::KeptDisks,
     libvirt::{
         LibvirtHypervisor,
         api::{calls, domain::definition_of, xml},
         confine::permit::Permit,
         host::{Host, homes, policies},
         needs::{manager, policy},
-        replicas::{operations::on_thread, unmerged},
+        replicas::{kept, operations::on_thread, unmerged},
     },
     points::Barrier,
     preflight::{Assessment, Finding, Requirements},
@@ -34,6 +35,33 @@ impl Standby for LibvirtHypervisor {
         // Its summary names the replica's site.
         self.replication.note_event(vm);
         Ok(())
+    }
+
+    async fn note_sources(
+        &self,
+        vm: VmId,
+        before: Terms,
+        after: Terms,
+    ) -> Result<(), HypervisorError> {
+        let note = move |host: &Arc<Host>, _: &Connect| {
+            Ok(host.records.protections.change(vm, |record| {
+                if record.terms == Some(before) {
+                    record.terms = Some(after);
+                }
+            })?)
+        };
+        self.host.client.on_storage(&self.host, "change a VM's protection", note).await
+    }
+
+    async fn kept_disks(&self) -> Result<KeptDisks, HypervisorError> {
+        let list = |host: &Arc<Host>, connection: &Connect| kept::list(host, connection);
+        self.host.client.on_storage(&self.host, "list the kept disks", list).await
+    }
+
+    async fn remove_kept_disk(&self, vm: VmId, file: PathBuf) -> Result<(), HypervisorError> {
+        let remove =
+            move |host: &Arc<Host>, connection: &Connect| kept::remove(host, connection, vm, &file);
+        self.host.client.on_storage(&self.host, "remove a kept disk", remove).await
     }
 
     async fn forget_obsolete(&self, vm: VmId, host: String) -> Result<(), HypervisorError> {

@@ -275,6 +275,7 @@ fn merged(local: &Source, stored: &Stored, log: &Log) -> Source {
         (shared.config.links, shared.storage.mappings, shared.text);
     (source.storage.survives, source.storage.evacuates, source.storage.manager) =
         (shared.storage.survives, shared.storage.evacuates, shared.storage.manager);
+    source.config.host.runtime = shared.config.host.runtime;
     source
 }
 

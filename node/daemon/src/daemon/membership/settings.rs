@@ -5,7 +5,7 @@ use lifeboat_protocol::output::NoticeKind;
 use super::ledger::Ledger;
 use crate::{
     api::settings::{Origin, SettingInfo, Settings, State},
-    config::shared::{Body, Log, Setting, Values, flatten},
+    config::shared::{Body, Log, Setting, Values, set_in_file},
     legible, problem,
 };
 
@@ -35,11 +35,7 @@ pub(super) fn normalized(values: Values, log: &Log) -> Result<Values, String> {
 pub(super) fn view(ledger: &Ledger, log: &Log) -> Settings {
     let (local, mut settings) = (ledger.local(), Vec::new());
     let merged = local.with_shared(ledger.stored(), log);
-    for (key, value) in flatten(&local.text)
-        .unwrap_or_default()
-        .into_iter()
-        .filter(|(key, _)| key.parse::<Setting>().is_ok())
-    {
+    for (key, value) in set_in_file(&local.text) {
         settings.push(SettingInfo {
             key,
             value,

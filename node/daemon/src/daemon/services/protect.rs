@@ -1,14 +1,21 @@
-//! Protects each VM of this host once, as `[protect]` says. A later `lifeboat unprotect` therefore stands.
+//! Applies `[protect]` to the VMs of this host.
+//!
+//! Each VM is protected only once, so a later `lifeboat unprotect` stands. Each protected VM follows the values that the
+//! operator has not given for it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
 use anyhow::ensure;
-use lifeboat_hypervisor::{VmId, replicas::Terms};
+use lifeboat_hypervisor::{
+    Hypervisor, VmId,
+    inheritance::{Key, Rule},
+    replicas::Standby,
+};
 use serde::{Deserialize, Serialize};
 use tokio::{
     task::spawn_blocking,
@@ -19,9 +26,8 @@ use super::context::{Context, Topic};
 use crate::{
     api::{
         Request, VmInfo, compat,
-        replicas::{Changed, Chosen, DEFAULT_EVERY_S, Keep, Protect, ReplicaRequest},
+        replicas::{Changed, Chosen, Protect},
     },
-    config::services::AutoProtect,
     drivers::hypervisor::convert,
     problem,
     replication::notes,
@@ -35,12 +41,6 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(300);
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Seen {
     vms: BTreeSet<VmId>,
-    /// The rule's interval and counts when it was last applied. VMs that still have those follow a change.
-    #[serde(default)]
-    schedule: Option<(u64, [u8; 3])>,
-    /// The weekly and monthly counts of that rule.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    long_term: Option<[u8; 2]>,
 }
 
 /// When and why each VM could not be protected.
@@ -53,11 +53,11 @@ impl lifeboat_store::Format for Seen {
 
 pub(super) async fn run(context: Arc<Context>, state_dir: PathBuf) {
     let (context, file) = (&*context, &state_dir.join("auto-protected.json"));
-    let service = |rule: AutoProtect| async move {
+    let service = |rule: Rule| async move {
         let mut failures = Failures::new();
         loop {
             sleep(EVERY).await;
-            let Err(why) = protect_new(context, &rule, file.clone(), &mut failures).await else {
+            let Err(why) = apply(context, &rule, file, &mut failures).await else {
                 context.clear(Topic::Protect);
                 continue;
             };
@@ -71,28 +71,50 @@ pub(super) async fn run(context: Arc<Context>, state_dir: PathBuf) {
         }
     };
     context
-        .while_configured(|it| it.protect.clone(), service, || _ = context.clear(Topic::Protect))
+        .while_configured(
+            |it| Some(it.protect.clone()),
+            service,
+            || _ = context.clear(Topic::Protect),
+        )
         .await;
 }
 
-async fn protect_new(
+/// The VMs whose values differ from the rule's. For the others, it only notes where their values come from.
+async fn behind(driver: &dyn Standby, rule: &Rule) -> anyhow::Result<Vec<VmId>> {
+    let mut behind = Vec::new();
+    for one in driver.protected() {
+        let is_here = !one.is_missing && !driver.is_migrating(one.vm);
+        let Some(before) = one.terms.filter(|_| is_here) else { continue };
+        let mut after = before.clone();
+        after.follow(rule);
+        if Key::ALL.iter().any(|key| before.value(*key) != after.value(*key)) {
+            behind.push(one.vm);
+        } else if Key::ALL.iter().any(|key| before.source(*key) != after.source(*key)) {
+            driver.note_sources(one.vm, before, after).await?;
+        }
+    }
+    Ok(behind)
+}
+
+/// The VMs that have never been protected or unprotected on this host. Notes those that have.
+async fn new_vms(
     context: &Context,
-    rule: &AutoProtect,
-    file: PathBuf,
-    failures: &mut Failures,
-) -> anyhow::Result<()> {
-    let Some((hypervisor, driver)) =
-        context.hypervisor.as_ref().and_then(|it| Some((it, it.standby()?)))
-    else {
-        anyhow::bail!("replicas need the libvirt hypervisor");
-    };
-    let stored = file.clone();
-    let before: Seen =
-        spawn_blocking(move || lifeboat_store::read(&stored)).await??.unwrap_or_default();
-    let mut seen = before.clone();
-    seen.vms.extend(driver.protected().iter().map(|it| it.vm));
-    let state_dir = file.with_file_name("");
-    seen.vms.extend(spawn_blocking(move || notes::unprotected(&state_dir)).await??);
+    hypervisor: &dyn Hypervisor,
+    driver: &dyn Standby,
+    file: &Path,
+) -> anyhow::Result<Vec<VmId>> {
+    let (file, protected) = (file.to_owned(), driver.protected());
+    let seen = spawn_blocking(move || {
+        let before: Seen = lifeboat_store::read(&file)?.unwrap_or_default();
+        let mut seen = before.clone();
+        seen.vms.extend(protected.iter().map(|it| it.vm));
+        seen.vms.extend(notes::unprotected(&file.with_file_name(""))?);
+        if seen != before {
+            lifeboat_store::write(&file, &seen, lifeboat_store::PUBLIC)?;
+        }
+        anyhow::Ok(seen)
+    });
+    let seen = seen.await??;
     let mut new = hypervisor.vms().await?;
     new.retain(|vm| {
         !seen.vms.contains(&vm.id) && !convert::vm(vm.clone(), false, false).is_pinned()
@@ -106,49 +128,39 @@ async fn protect_new(
                 it.id == vm.id.to_string() && it.host == context.host && it.state == "resting"
             })
     });
-    let every_s = rule.every.map_or(DEFAULT_EVERY_S, |it| it.as_secs());
-    let counts @ [recent, hourly, daily, weekly, monthly] =
-        rule.keep.map(Option::unwrap_or_default);
-    let schedule = ((every_s, [recent, hourly, daily]), [weekly, monthly]);
-    let follows = |Terms { every_s, retention: kept, together, .. }: &Terms| {
-        let own = ((*every_s, [kept.recent, kept.hourly, kept.daily]), [kept.weekly, kept.monthly]);
-        let old = before.schedule.map(|it| (it, before.long_term.unwrap_or_default()));
-        together.is_empty() && own != schedule && old == Some(own)
+    Ok(new.iter().map(|vm| vm.id).collect())
+}
+
+async fn apply(
+    context: &Context,
+    rule: &Rule,
+    file: &Path,
+    failures: &mut Failures,
+) -> anyhow::Result<()> {
+    let Some((hypervisor, driver)) =
+        context.hypervisor.as_deref().and_then(|it| Some((it, it.standby()?)))
+    else {
+        ensure!(rule.to.is_none(), "replicas need the libvirt hypervisor");
+        return Ok(());
     };
-    let following = driver
-        .protected()
-        .into_iter()
-        .filter(|it| !it.is_missing && it.terms.as_ref().is_some_and(follows));
     // A protected VM keeps its replica's host.
-    let mut due = BTreeMap::from_iter(following.map(|it| (it.vm, None)));
-    if due.is_empty() {
-        (seen.schedule, seen.long_term) =
-            (Some(schedule.0), Some(schedule.1).filter(|it| *it != [0; 2]));
+    let mut due = BTreeMap::from_iter(behind(driver, rule).await?.into_iter().map(|vm| (vm, None)));
+    if rule.to.is_some() {
+        let new = new_vms(context, hypervisor, driver, file).await?;
+        due.extend(new.into_iter().map(|vm| (vm, rule.to.clone())));
     }
-    due.extend(new.iter().map(|vm| (vm.id, Some(rule.to.clone()))));
     failures.retain(|vm, (at, _)| due.contains_key(vm) && at.elapsed() < RETRY_AFTER);
     due.retain(|vm, _| !failures.contains_key(vm));
     for (vm, to) in due {
-        let [recent, hourly, daily, weekly, monthly] = counts.map(Some);
-        let request = ReplicaRequest::ProtectTerms(Protect {
-            chosen: Chosen { vms: vec![vm.to_string()], ..Chosen::default() },
-            to,
-            every_s: Some(every_s),
-            keep: Keep { recent, hourly, daily, weekly, monthly, space_bytes: None },
-            ..Protect::default()
-        });
+        // A request without values applies the rule, and starts the round that tells the replica's host.
+        let chosen = Chosen { vms: vec![vm.to_string()], ..Chosen::default() };
+        let request = Protect { chosen, to, ..Protect::default() }.into_request();
         let changed = context.daemon.ask_within(&request, ANSWER_WITHIN).await;
-        match changed.map_or_else(
+        let failure = changed.map_or_else(
             |error| Some(compat::problem(&error.to_string())),
             |mut it: Changed| it.failures.pop(),
-        ) {
-            None => _ = seen.vms.insert(vm),
-            Some(why) => _ = failures.insert(vm, (Instant::now(), why.text)),
-        }
-    }
-    if seen != before {
-        spawn_blocking(move || lifeboat_store::write(&file, &seen, lifeboat_store::PUBLIC))
-            .await??;
+        );
+        failures.extend(failure.map(|why| (vm, (Instant::now(), why.text))));
     }
     ensure!(
         failures.is_empty(),

@@ -16,6 +16,7 @@ use crate::{
         answer::Refusal,
         command::StandbyRequest,
         failover::{FailoverRequest, Failovers},
+        kept::{Kept, KeptRequest},
         operations::{OperationInfo, OperationRequest},
         owners::{OwnerRequest, Owners, VmName},
         points::PointRequest,
@@ -29,7 +30,7 @@ use crate::{
         },
     },
     recovery::{boot_order, drill, failover, owners, recover},
-    replication::{list, points, protect},
+    replication::{kept, list, points, protect},
 };
 
 impl Standby {
@@ -67,6 +68,7 @@ fn without_replicas(node: &Node, request: &StandbyRequest) -> Reply {
             now(Vec::<OperationInfo>::new())
         }
         StandbyRequest::Replicas(ReplicaRequest::Replicas { .. }) => now(Replicas::default()),
+        StandbyRequest::Kept(KeptRequest::KeptDisks {}) => now(Kept::default()),
         StandbyRequest::Owners(OwnerRequest::Owners {}) => {
             now(Owners { older_hosts: Vec::from_iter(snapshot::older(node)), ..Owners::default() })
         }
@@ -90,7 +92,8 @@ async fn serve(
             ReplicaRequest::Replicas { local } => list::replicas(client, seen, local).await.into(),
             ReplicaRequest::Protect(it)
             | ReplicaRequest::ProtectPoints(it)
-            | ReplicaRequest::ProtectTerms(it) => {
+            | ReplicaRequest::ProtectTerms(it)
+            | ReplicaRequest::ProtectFollowing(it) => {
                 protect::protect(client, seen, it, protect::Chooser::Operator).await?.into()
             }
             ReplicaRequest::Unprotect(it) => protect::unprotect(client, seen, &it).await?.into(),
@@ -134,6 +137,10 @@ async fn serve(
                 owners::check_resolve(recovery, client, seen, &vm, &keep).await?.into()
             }
         },
+        StandbyRequest::Kept(KeptRequest::KeptDisks {}) => kept::list(client, seen).await.into(),
+        StandbyRequest::Kept(KeptRequest::RemoveKeptDisks { files }) => {
+            kept::remove(client, seen, files).await.into()
+        }
         StandbyRequest::Failover(request) => {
             failover::answer(recovery, client, seen, request).await.into()
         }

@@ -36,7 +36,7 @@ impl From<&Request> for Need {
                 Self::Recovery(convert::hypervisor_id(order.vm))
             }
             R::KeepInstance { vm } => Self::Recovery(convert::hypervisor_id(*vm)),
-            R::MayRecover { vm } => Self::Recovery(*vm),
+            R::MayRecover { vm } | R::RemoveKeptDisk { vm, .. } => Self::Recovery(*vm),
             R::SetTerms { vm, .. }
             | R::DeleteReplica { vm, .. }
             | R::NoteTest { vm, .. }
@@ -71,6 +71,7 @@ impl From<&Request> for Need {
             | R::CheckRecovery { .. }
             | R::Describe { .. }
             | R::Boots
+            | R::KeptDisks
             | R::FailedRestarts { .. }
             | R::LastWrites { .. }
             | R::Contents { .. }

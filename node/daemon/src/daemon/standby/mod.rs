@@ -162,7 +162,7 @@ impl Standby {
             _ => {}
         }
         if let Some((it, settings)) = self.replication().zip(config.service_settings().ok()) {
-            it.set_protects_all(settings.protect.is_some());
+            it.set_rule(settings.protect);
         }
         match config.replication() {
             Ok(it) => {

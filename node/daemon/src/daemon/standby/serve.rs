@@ -47,6 +47,8 @@ impl Components {
             Request::Confirm { at_ms, points } => {
                 json!(replication.confirm(from.to_owned(), at_ms, points).await)
             }
+            Request::KeptDisks => json!(driver.kept_disks().await?),
+            Request::RemoveKeptDisk { vm, file } => json!(driver.remove_kept_disk(vm, file).await?),
             Request::Warnings { vm } => json!(driver.warnings(vm).await?),
             Request::DeleteReplica { vm, is_replaced } => {
                 json!(replication.delete_replica(vm, is_replaced).await?)

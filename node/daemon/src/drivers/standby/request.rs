@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lifeboat_hypervisor::{
     VmId,
+    inheritance::Rule,
     points::Holding,
     preflight::Requirements,
     replicas::{Current, Definition, Protected, Replica, Terms},
@@ -203,6 +204,13 @@ pub(crate) enum Request {
     Returned {
         incarnation: lifeboat_protocol::Incarnation,
     },
+    /// Response: [`KeptDisks`](lifeboat_hypervisor::kept::KeptDisks).
+    KeptDisks,
+    /// From a host that has seen that the VM has all of its disks elsewhere.
+    RemoveKeptDisk {
+        vm: VmId,
+        file: std::path::PathBuf,
+    },
 }
 
 /// Each stands for a call of [`lifeboat_hypervisor::points::Points`].
@@ -287,6 +295,9 @@ pub(crate) struct Report {
     /// Whether a guest can migrate to it without an overlay on its volumes.
     #[serde(default)]
     pub(crate) mirrors_volumes: bool,
+    /// Its `[protect]`. Release 0.3.0 does not say.
+    #[serde(default)]
+    pub(crate) rule: Option<Rule>,
 }
 
 impl Report {

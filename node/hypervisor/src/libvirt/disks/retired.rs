@@ -37,6 +37,12 @@ pub(crate) fn disks(directory: &Path, vm: VmId, pools: &[Pool]) -> BTreeSet<Path
     tops.filter_map(|it| overlay::image_below(&it).canonicalize().ok()).collect()
 }
 
+/// The VMs that have a saved definition.
+pub(crate) fn vms(directory: &Path) -> Vec<VmId> {
+    let names = fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.file_name());
+    names.filter_map(|name| name.to_str()?.strip_suffix(".xml")?.parse().ok()).collect()
+}
+
 /// Empty if there is none.
 pub(crate) fn definition(directory: &Path, vm: VmId) -> String {
     files(directory, vm).next().and_then(|it| fs::read_to_string(it).ok()).unwrap_or_default()
@@ -62,7 +68,7 @@ pub(crate) fn chains(definition: &str) -> BTreeSet<PathBuf> {
     all
 }
 
-fn backing(file: &Path) -> Option<PathBuf> {
+pub(crate) fn backing(file: &Path) -> Option<PathBuf> {
     Qcow2::read(&access::open(file).ok()?).ok()??.backing_path(file)
 }
 

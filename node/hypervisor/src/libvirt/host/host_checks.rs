@@ -137,7 +137,7 @@ fn pool_findings(host: &Host, directory: &Path, changes_owners: bool) -> Vec<Fin
                     "{} is an earlier disk of a VM, and may have writes that no other copy has",
                     entry.path().display()
                 ),
-                "copy out what you need, and only then delete it",
+                "copy out what you need, and only then delete it; `lifeboat kept` lists and removes kept disks",
             ));
         } else if name.to_string_lossy().ends_with(overlay::SUFFIX) && is_unused(&entry.path()) {
             findings.push(Finding::warning(

@@ -19,6 +19,7 @@ mod evidence;
 pub(super) mod handover;
 mod idle;
 pub(super) mod interim;
+pub(super) mod kept;
 mod last_copy;
 mod layered;
 pub(super) mod local_disks;
