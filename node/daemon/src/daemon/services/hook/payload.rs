@@ -1,4 +1,4 @@
-//! The JSON that the hook reads. `docs/monitoring.md` describes it.
+//! The JSON that the hook reads. `docs/internals/behaviour/hooks.md` describes it.
 
 use std::time::SystemTime;
 
