@@ -4,7 +4,13 @@ use std::{future::pending, io, net::SocketAddr, path::PathBuf, time::Duration};
 
 use tokio::sync::oneshot;
 
-use super::{args::ClientArgs, connect::Daemon, failure::Failure, output::remark, web::Server};
+use super::{
+    args::ClientArgs,
+    connect::Daemon,
+    failure::Failure,
+    output::{is_verbose, remark},
+    web::Server,
+};
 use lifeboat_demo::{Demo, DemoOptions, NobodyReads};
 
 /// `web`: where to serve the dashboard.
@@ -16,6 +22,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let mut demo = Demo::new(options).map_err(|wrong| Failure::Usage(format!("{wrong:#}")))?;
     demo.set_battery(battery);
+    demo.set_verbose(is_verbose());
     demo.set_failover(failover);
     demo.set_switch_off(switch_off);
     let played = match web {

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use serde_json::json;
 
 use super::failure::Failure;
-use super::output::{can_redraw, print, print_json_line, remark};
+use super::output::{can_redraw, is_verbose, print, print_json_line, remark};
 use super::tracker::Change;
 use crate::api::Report;
 use crate::render::{bars::Bars, problems::with_code, words::moment};
@@ -42,6 +42,7 @@ impl Display {
                     &json!({ "time": now, "vm_id": id, "vm_name": name, "change": change }),
                 )
             }
+            _ if change.is_detail && !is_verbose() => Ok(()),
             Self::Lines => print(&format!("{now} {}", change.text)),
             Self::Bars(bars) => {
                 bars.println(&format!("{now} {}", change.text)).map_err(Failure::Output)

@@ -12,12 +12,15 @@ use tokio::time::sleep;
 use super::connect::Daemon;
 use super::display::Display;
 use super::failure::Failure;
-use super::output::{print, print_json_line, remark};
-use super::report::summary;
+use super::output::{is_verbose, print, print_json_line, remark};
+use super::report::{
+    closing::{Now, closing},
+    summary,
+};
 use super::stale_definitions::{self, REMOVED_WITHIN};
 use super::status::differences;
 use super::tracker::{Tracker, Verdict};
-use crate::api::peer_data::{DifferenceInfo, FullStatus};
+use crate::api::peer_data::DifferenceInfo;
 use crate::api::{EvacuationInfo, Request, recovered::Recovered, savings::FullReport};
 use crate::control::ClientError;
 use crate::render::words;
@@ -86,16 +89,21 @@ pub(super) async fn to_the_end(
             if json {
                 print_json_line(&json!({ "report": super::report::json(&full) }))?;
             } else {
-                print(&format!("\n{}\n\n`lifeboat report {id}` lists every VM.", summary(&full)))?;
+                print(&format!("\n{}\n", summary(&full, is_verbose())))?;
+                if report.arrived.len() != 1 || !report.waiting.is_empty() {
+                    print(&format!("`lifeboat report {id}` lists every VM."))?;
+                }
             }
             if let Verdict::DoneWithout(removed) = &verdict {
                 removed.iter().for_each(|text| remark(text));
             }
-            if report.evacuation.state == "done" {
-                let status = daemon.ask::<FullStatus>(&Request::Status).await;
-                if !status.is_ok_and(|full| full.peers.selections.contains_key(id)) {
-                    remark(&stays_empty(&report.evacuation));
-                }
+            let now = Now::ask(daemon).await;
+            if report.evacuation.state == "done" && !now.is_partial(id) {
+                remark(&stays_empty(&report.evacuation));
+            }
+            // While VMs are left, the error says what comes next.
+            if !json && !matches!(verdict, Verdict::NotAll(_)) {
+                closing(&full, &now).iter().try_for_each(|it| print(it))?;
             }
             let result = conclude(&report.evacuation, verdict);
             with_recoveries(result, id, &full.recovered).inspect_err(|_| {
@@ -131,7 +139,7 @@ pub(super) fn unread(id: &str, failure: Failure) -> Failure {
 fn stays_empty(one: &EvacuationInfo) -> String {
     format!(
         "Still drained: {0}. VMs started there are evacuated too. To reopen: `lifeboat \
-         cancel {1}`. To reopen and move the VMs back: `lifeboat restore {1}`.",
+         cancel {1}`.",
         one.from.join(", "),
         one.id
     )

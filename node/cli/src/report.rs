@@ -1,6 +1,7 @@
-//! `lifeboat report`: how an evacuation went so far, measured against physics.
+//! `lifeboat report`: how an evacuation went so far. With `--verbose`, it is measured against the link's capacity.
 
 mod battery;
+pub(super) mod closing;
 mod measures;
 pub(super) mod side_effects;
 mod summary;
@@ -9,19 +10,20 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use super::args::ReportArgs;
-use super::connect::Daemon;
+use super::connect::{Daemon, is_unanswered};
 use super::failure::Failure;
 use super::follow;
-use super::output::{print, print_json, remark};
-use super::replicas::{overview::replica_ages, points::services};
+use super::output::{is_verbose, print, print_json, remark};
+use super::replicas::{operation, overview::replica_ages, points::services};
 use super::{vms, web};
 use crate::api::recovered::Recovered;
 use crate::api::savings::FullReport;
-use crate::api::{EvacuationInfo, Report, Request, VmInfo};
+use crate::api::{Arrived, EvacuationInfo, Report, Request, VmInfo};
 use crate::render::problems::with_problems;
 use crate::render::replicas::{service_table, span};
 use crate::render::table::{row, table, text};
 use crate::render::words::{self, known, maybe_time, percent, short, size, time};
+use closing::{Now, closing};
 use measures::table_of_savings;
 pub(super) use summary::summary;
 use summary::{has_ended, not_heard};
@@ -30,7 +32,17 @@ use crate::problem::Problem;
 
 /// Asks and prints, or follows.
 pub(super) async fn run(daemon: &Daemon, args: &ReportArgs) -> Result<(), Failure> {
-    let mut full = fetch(daemon, args.id.clone()).await?;
+    let fetched = fetch(daemon, args.id.clone()).await;
+    // Scripts rely on getting an evacuation with --json and --follow.
+    let wants_newest = args.id.is_none() && !args.follow && !args.client.json;
+    if wants_newest
+        && !is_unanswered(&fetched)
+        && let Some(newest) = operation::newest(daemon).await
+        && !fetched.as_ref().is_ok_and(|it| it.report.evacuation.age_ms < newest.age_ms)
+    {
+        return operation::report(daemon, &newest.id, args, None).await;
+    }
+    let mut full = fetched?;
     if args.follow {
         let interrupt = follow::Interrupt::catch()?;
         return follow::to_the_end(daemon, &full.report.evacuation.id, args.client.json, interrupt)
@@ -38,7 +50,16 @@ pub(super) async fn run(daemon: &Daemon, args: &ReportArgs) -> Result<(), Failur
             .map(drop);
     }
     side_effects::add_to(&mut full, daemon).await;
-    if args.client.json { print_json(&json(&full)) } else { print(&render(&full)) }
+    if args.client.json {
+        return print_json(&json(&full));
+    }
+    let one = &full.report.evacuation;
+    let last = match one.state.as_str() {
+        "active" => vec![format!("To follow it, run `lifeboat report --follow {}`.", one.id)],
+        _ => closing(&full, &Now::ask(daemon).await),
+    };
+    print(&render(&full, is_verbose()))?;
+    if last.is_empty() { Ok(()) } else { print(&format!("\n{}", last.join("\n"))) }
 }
 
 /// The daemon's report, with the age of the replicas that it makes relevant.
@@ -105,11 +126,12 @@ fn vm_problems(report: &Report) -> Vec<Problem> {
         .collect()
 }
 
-fn render(full: &FullReport) -> String {
+fn render(full: &FullReport, is_verbose: bool) -> String {
     let FullReport { report, savings, recovered, .. } = full;
     let mut out = heading(&report.evacuation);
     if !report.arrived.is_empty() {
-        let _ = write!(out, "\n\nARRIVED\n{}", table_of_arrivals(full));
+        let table = if is_verbose { table_of_arrivals(full) } else { brief_arrivals(full) };
+        let _ = write!(out, "\n\nARRIVED\n{table}");
     }
     if !recovered.is_empty() {
         let _ = write!(out, "\n\nRECOVERED\n{}", table_of_recoveries(recovered));
@@ -118,7 +140,7 @@ fn render(full: &FullReport) -> String {
         let _ = write!(out, "\n\nLEFT BEHIND\n{}", table_of_stranded(full));
     }
     out += &service_table(&full.services);
-    if !savings.vms.is_empty() {
+    if is_verbose && !savings.vms.is_empty() {
         let _ = write!(out, "\n\nBYTES SAVED\n{}", table_of_savings(&report.arrived, savings));
     }
     if !full.battery.is_empty() {
@@ -147,7 +169,7 @@ fn render(full: &FullReport) -> String {
     for text in words::gone(report.evacuation.gone.iter()) {
         let _ = write!(out, "\n\n{text}");
     }
-    let _ = write!(out, "\n\n{}", summary(full));
+    let _ = write!(out, "\n\n{}", summary(full, is_verbose));
     out
 }
 
@@ -198,7 +220,35 @@ fn table_of_stranded(full: &FullReport) -> String {
     text(made)
 }
 
-fn table_of_arrivals(FullReport { report, restarted, .. }: &FullReport) -> String {
+fn brief_arrivals(full: &FullReport) -> String {
+    let mut made = table(&["vm", "from", "to", ">took", ">paused", "how"]);
+    for one in &full.report.arrived {
+        made.add_row(row([
+            short(&one.name),
+            one.from.clone(),
+            one.to.clone(),
+            time(one.end_ms.saturating_sub(one.start_ms)),
+            paused(one),
+            how(one, full).to_owned(),
+        ]));
+    }
+    text(made)
+}
+
+fn paused(one: &Arrived) -> String {
+    if one.ran { maybe_time(one.downtime_ms) } else { "-".to_owned() }
+}
+
+fn how(one: &Arrived, full: &FullReport) -> &'static str {
+    match full.restarted.get(&one.id) {
+        Some(it) if it.forced == Some(true) => "restarted by force",
+        Some(_) => "restarted",
+        None if one.ran => "live",
+        None => "not running",
+    }
+}
+
+fn table_of_arrivals(full: &FullReport) -> String {
     let mut made = table(&[
         "vm",
         "from",
@@ -213,7 +263,7 @@ fn table_of_arrivals(FullReport { report, restarted, .. }: &FullReport) -> Strin
         "?>attempts",
         "how",
     ]);
-    for one in &report.arrived {
+    for one in &full.report.arrived {
         // Of what ended on its way nothing had to be sent.
         let needed = one.bytes_needed > 0;
         made.add_row(row([
@@ -223,7 +273,7 @@ fn table_of_arrivals(FullReport { report, restarted, .. }: &FullReport) -> Strin
             time(one.start_ms),
             time(one.end_ms),
             time(one.end_ms.saturating_sub(one.start_ms)),
-            if one.ran { maybe_time(one.downtime_ms) } else { "-".to_owned() },
+            paused(one),
             known(one.bytes_sent.map(size)),
             size(one.bytes_needed),
             match needed {
@@ -231,13 +281,7 @@ fn table_of_arrivals(FullReport { report, restarted, .. }: &FullReport) -> Strin
                 false => "-".to_owned(),
             },
             one.attempts.to_string(),
-            match restarted.get(&one.id) {
-                Some(it) if it.forced == Some(true) => "restarted by force",
-                Some(_) => "restarted",
-                None if one.ran => "live",
-                None => "not running",
-            }
-            .to_owned(),
+            how(one, full).to_owned(),
         ]));
     }
     text(made)

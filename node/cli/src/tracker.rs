@@ -23,6 +23,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const LONG_PATIENCE: Duration = Duration::from_secs(30);
 /// For how long a VM must not be expected to leave in time before that is told.
 const FORESEEN_FOR: Duration = Duration::from_secs(5);
+/// A restore reopens its destinations as it starts, and its sources need a moment to learn that.
+const REOPENED_WITHIN_MS: u64 = 3_000;
 /// A VM that has failed so often is not expected to arrive, unless an attempt is just under way.
 const FAILS_AGAIN: u32 = 3;
 /// After so many failures not even then.
@@ -41,6 +43,9 @@ pub(super) struct Change {
     pub(super) state: Option<String>,
     /// All of it in words.
     pub(super) text: String,
+    /// Whether it is a routine step, for which only `--verbose` has a line.
+    #[serde(skip)]
+    pub(super) is_detail: bool,
 }
 
 /// How the evacuation stands.
@@ -117,6 +122,7 @@ impl Tracker {
                     vm_id: Some(one.id.clone()),
                     state: Some("recovered".to_owned()),
                     text: one.problem().into(),
+                    is_detail: false,
                 });
             }
         }
@@ -137,6 +143,9 @@ impl Tracker {
             self.seen.insert(vm.id.clone(), vm.clone());
             if self.silent.contains(&vm.host) {
                 // What it said last is no news.
+                continue;
+            }
+            if report.evacuation.age_ms < REOPENED_WITHIN_MS && awaits_reopening(vm) {
                 continue;
             }
             let before = self.list(vm);
@@ -170,6 +179,7 @@ impl Tracker {
             vm_id: Some(gone.id.clone()),
             state: Some("resting".to_owned()),
             text: format!("{} runs on {}", gone.name, gone.host),
+            is_detail: false,
         })
         .collect()
     }
@@ -329,6 +339,7 @@ impl Tracker {
                 vm_id: Some(one.id.clone()),
                 state: Some(state.to_owned()),
                 text,
+                is_detail: false,
             });
         }
     }
@@ -513,13 +524,21 @@ fn awaits_its_host(vm: &VmInfo) -> bool {
     vm.heard && !vm.reasons.is_empty() && vm.reasons.iter().all(is_off)
 }
 
+/// Whether only destinations that take no VMs keep a VM from leaving.
+fn awaits_reopening(vm: &VmInfo) -> bool {
+    let is_closed = |reason: &String| {
+        matches!(compat::problem(reason).code, Code::NotAccepting | Code::HostDrained)
+    };
+    vm.state != "failed" && !vm.reasons.is_empty() && vm.reasons.iter().all(is_closed)
+}
+
 /// Whether it is a definition of a VM that runs elsewhere: nothing of it has to leave.
 fn is_left_over(vm: &VmInfo) -> bool {
     vm.state == "resting" && vm.run_state == "shut_off" && !vm.reasons.is_empty()
 }
 
 fn said(text: impl Into<String>) -> Change {
-    Change { vm: None, vm_id: None, state: None, text: text.into() }
+    Change { vm: None, vm_id: None, state: None, text: text.into(), is_detail: false }
 }
 
 fn is_under_way(vm: &VmInfo) -> bool {
@@ -559,7 +578,8 @@ fn changed(before: Option<&VmInfo>, vm: &VmInfo, failures: u32) -> Option<Change
         _ => None,
     }?;
     let vm_id = Some(vm.id.clone());
-    Some(Change { vm: Some(name.clone()), vm_id, state: Some(vm.state.clone()), text })
+    let is_detail = vm.state == "switching" && !vm.endless;
+    Some(Change { vm: Some(name.clone()), vm_id, state: Some(vm.state.clone()), text, is_detail })
 }
 
 #[cfg(test)]

@@ -77,6 +77,7 @@ pub struct Demo {
     battery: Option<Duration>,
     shows_failover: bool,
     switches_off: bool,
+    is_verbose: bool,
     viewer: Option<oneshot::Sender<PathBuf>>,
 }
 
@@ -96,6 +97,7 @@ impl Demo {
             battery: None,
             shows_failover: false,
             switches_off: false,
+            is_verbose: false,
             viewer: None,
         })
     }
@@ -118,6 +120,12 @@ impl Demo {
         self.switches_off = switches_off;
     }
 
+    /// Also shows the shares of the link, the statistics, and every event of a failover.
+    #[doc(hidden)]
+    pub fn set_verbose(&mut self, is_verbose: bool) {
+        self.is_verbose = is_verbose;
+    }
+
     /// Prepares for a dashboard: the evacuation gets a deadline, and the hosts run on after it until a signal.
     /// Once it has started, the receiver gets the control socket of a daemon that will not be killed.
     #[doc(hidden)]
@@ -133,8 +141,16 @@ impl Demo {
     /// If the machine has too little memory, a process does not come up, it is interrupted, or
     /// nobody reads the output any more ([`NobodyReads`]). All processes are gone by then.
     pub async fn run(self) -> anyhow::Result<bool> {
-        let Self { options, outputs, mut place, battery, shows_failover, switches_off, viewer } =
-            self;
+        let Self {
+            options,
+            outputs,
+            mut place,
+            battery,
+            shows_failover,
+            switches_off,
+            is_verbose,
+            viewer,
+        } = self;
         let guests = match (shows_failover, switches_off) {
             (true, _) => guests::small_guests(&options),
             (_, true) => guests::equal_guests(&options),
@@ -146,15 +162,18 @@ impl Demo {
         let (is_viewed, mut interrupted) = (viewer.is_some(), std::pin::pin!(interrupted()));
         let playing = async {
             if shows_failover {
-                let played = failover::play(&options, &guests, place.path(), viewer).await;
+                let played =
+                    failover::play(&options, &guests, place.path(), viewer, is_verbose).await;
                 return played.map(|(is_good, cluster, arbiter)| (is_good, cluster, Some(arbiter)));
             }
             let played = match battery {
                 _ if switches_off => {
                     switch_off::play(&options, battery, &guests, place.path(), viewer).await
                 }
-                Some(time) => battery::play(&options, time, &guests, place.path(), viewer).await,
-                None => play(&options, &guests, outputs, place.path(), viewer).await,
+                Some(time) => {
+                    battery::play(&options, time, &guests, place.path(), viewer, is_verbose).await
+                }
+                None => play(&options, &guests, outputs, place.path(), viewer, is_verbose).await,
             };
             played.map(|(is_good, cluster)| (is_good, cluster, None))
         };
@@ -203,6 +222,7 @@ async fn play(
     outputs: Outputs,
     directory: &Path,
     viewer: Option<oneshot::Sender<PathBuf>>,
+    is_verbose: bool,
 ) -> anyhow::Result<(bool, Cluster)> {
     let screen = Screen::new();
     screen.say(&announcement(options, guests))?;
@@ -216,7 +236,7 @@ async fn play(
         // The demo runs also if the viewer has gone.
         let _ = viewer.send(cluster.host(if b1_is_killed { "a1" } else { "b1" })?.socket());
     }
-    let ending = show.look_on(&mut cluster).await;
+    let ending = show.look_on(&mut cluster, is_verbose).await;
     show.screen.close();
     let is_over = ending?;
     let wan_after = forwarded(&cluster).await?;
@@ -224,7 +244,8 @@ async fn play(
     let record = show.record(wan_after, verdict);
     let json = || Ok(serde_json::to_string_pretty(&record)? + "\n");
     let written = outputs.write(json, || timeline::svg(&record));
-    Screen::Plain { told: None }.say(&format!("\n{}", summary::text(&record)))?;
+    let summary = if is_verbose { summary::text(&record) } else { summary::brief(&record) };
+    Screen::Plain { told: None }.say(&format!("\n{summary}"))?;
     written?;
     if !is_over {
         bail!(
@@ -268,7 +289,7 @@ fn announcement(options: &DemoOptions, guests: &[(String, Definition)]) -> Strin
         "Two sites, a and b, of {} {} each, as processes on this machine.\n{} with {} of \
          memory run at site a. The link to site b carries {}\nat a round-trip time of {}: \
          sending every byte takes {}. The hosts\nmeasure the capacity \
-         themselves.\nStarting {} daemons, carriers and hypervisors ...",
+         themselves.\nStarting {} hosts ...",
         options.hosts,
         if options.hosts == 1 { "host" } else { "hosts" },
         words::vms(guests.len()),
@@ -364,7 +385,7 @@ impl Show {
     }
 
     /// Looks on until all is over, or takes too long; whether it is over.
-    async fn look_on(&mut self, cluster: &mut Cluster) -> anyhow::Result<bool> {
+    async fn look_on(&mut self, cluster: &mut Cluster, is_verbose: bool) -> anyhow::Result<bool> {
         let mut ticks = interval(SHOW_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut settled_since: Option<Instant> = None;
@@ -379,7 +400,7 @@ impl Show {
                 now = ticks.tick() => {
                     let at_ms = self.milliseconds(now);
                     self.picture.sample_shares(at_ms);
-                    self.screen.show(at_ms, &self.picture, self.disaster.down())?;
+                    self.screen.show(at_ms, &self.picture, self.disaster.down(), is_verbose)?;
                 }
             }
             let now = Instant::now();

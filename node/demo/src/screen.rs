@@ -80,13 +80,14 @@ impl Screen {
         at_ms: u64,
         picture: &Picture,
         down: Option<&str>,
+        with_shares: bool,
     ) -> anyhow::Result<()> {
         match self {
-            Self::Live(bar) => bar.set_message(drawn(at_ms, picture, down)),
+            Self::Live(bar) => bar.set_message(drawn(at_ms, picture, down, with_shares)),
             Self::Plain { told } => {
                 let second = at_ms / 1000;
                 if told.replace(second) != Some(second) {
-                    let line = format!("{} {}", clock(at_ms), line(picture, down));
+                    let line = format!("{} {}", clock(at_ms), line(picture, down, with_shares));
                     return self.say(&line);
                 }
             }
@@ -112,21 +113,25 @@ fn clock(at_ms: u64) -> String {
 }
 
 /// All of it in a line.
-fn line(picture: &Picture, down: Option<&str>) -> String {
+fn line(picture: &Picture, down: Option<&str>, with_shares: bool) -> String {
+    let last = match down {
+        _ if with_shares => format!("; shares {}", shares(picture, down)),
+        Some(host) => format!("; the daemon of {host} is down"),
+        None => String::new(),
+    };
     let (_, left) = picture.bytes();
     format!(
-        "{} of {}, {} to send, {}; link {}; shares {}",
+        "{} of {}, {} to send, {}; link {}{last}",
         picture.arrived(),
         vms(picture.vms.len()),
         ByteSize(left),
         time_left(picture),
         link(picture),
-        shares(picture, down),
     )
 }
 
 /// All of it in a picture.
-fn drawn(at_ms: u64, picture: &Picture, down: Option<&str>) -> String {
+fn drawn(at_ms: u64, picture: &Picture, down: Option<&str>, with_shares: bool) -> String {
     let (all, left) = picture.bytes();
     let capacity = picture.setting.capacity_bytes_per_sec;
     let mut lines = vec![
@@ -140,8 +145,8 @@ fn drawn(at_ms: u64, picture: &Picture, down: Option<&str>) -> String {
         ),
         format!("  sent   {} {} of {}", bar(all - left, all), ByteSize(all - left), ByteSize(all)),
         format!("  link   {} {}", bar(picture.rate(), capacity), link(picture)),
-        format!("  share  {}", shares(picture, down)),
     ];
+    lines.extend(with_shares.then(|| format!("  share  {}", shares(picture, down))));
     let mut shown: Vec<(&VmRecord, &Now)> = picture.vms.iter().zip(&picture.now).collect();
     let hidden = shown.len().saturating_sub(LINES);
     if hidden > 0 {
@@ -241,7 +246,7 @@ mod tests {
     #[test]
     fn everything_fits_a_small_terminal() {
         for vms in [1, 16, 200] {
-            let text = drawn(12_345, &picture(vms), Some("a1"));
+            let text = drawn(12_345, &picture(vms), Some("a1"), true);
             assert!(text.lines().all(|line| line.chars().count() < 80), "{text}");
             assert!(text.lines().count() <= 24, "{text}");
         }
@@ -251,7 +256,7 @@ mod tests {
     fn what_moves_is_shown_first() {
         let mut picture = picture(200);
         picture.now[150].phase = Phase::Moves;
-        let text = drawn(0, &picture, None);
+        let text = drawn(0, &picture, None, true);
         assert!(text.contains(&picture.vms[150].name), "{text}");
         assert!(text.contains("and 184 more"), "{text}");
     }
@@ -271,10 +276,19 @@ mod tests {
     }
 
     #[test]
+    fn shares_are_shown_only_on_request() {
+        let picture = picture(16);
+        let plain = line(&picture, Some("a2"), false);
+        assert!(plain.ends_with("(0%); the daemon of a2 is down"), "{plain}");
+        let has_shares = |wanted| drawn(0, &picture, None, wanted).contains("share");
+        assert_eq!([false, true].map(has_shares), [false, true]);
+    }
+
+    #[test]
     fn a_dead_host_is_marked() {
         let picture = picture(16);
-        assert!(line(&picture, Some("a2")).contains("a1 0%  a2 DOWN  a3 0%"));
-        assert!(drawn(0, &picture, Some("a2")).contains("waits for its daemon"));
-        assert!(!drawn(0, &picture, None).contains("waits for its daemon"));
+        assert!(line(&picture, Some("a2"), true).contains("a1 0%  a2 DOWN  a3 0%"));
+        assert!(drawn(0, &picture, Some("a2"), true).contains("waits for its daemon"));
+        assert!(!drawn(0, &picture, None, true).contains("waits for its daemon"));
     }
 }

@@ -12,6 +12,30 @@ use crate::{
 /// Shorter than this, a link that carries nothing was not idle: one VM follows another.
 const IDLE_MS: u64 = 500;
 
+/// What has happened to the VMs, and what to try next.
+pub(super) fn brief(record: &Record) -> String {
+    let mut parts = vec![table(record)];
+    parts.extend(match &record.kill {
+        Some(kill) => Some(format!(
+            "{}'s daemon was killed at {}, and the evacuation went on without it.{}",
+            kill.host,
+            seconds(kill.killed_at_ms),
+            String::from_iter(stood_still(record, kill).map(|it| format!("\n  {it}")))
+        )),
+        None => not_killed(record),
+    });
+    parts.push(accounted(record));
+    parts.extend(record.measures.as_ref().filter(|_| record.verdict.all_intact).map(|it| {
+        format!(
+            "The evacuation took {}, and the longest pause of a guest was {}.\nAdd --verbose for \
+             statistics, --web for the dashboard, or --failover for the loss of a site.",
+            seconds(it.total_ms),
+            pause(it.max_downtime_ms)
+        )
+    }));
+    parts.join("\n\n")
+}
+
 /// All of it.
 pub(super) fn text(record: &Record) -> String {
     let mut parts = vec![table(record), accounted(record)];
@@ -19,15 +43,24 @@ pub(super) fn text(record: &Record) -> String {
         Some(measures) => parts.push(figures(record, measures)),
         None => parts.push("No VM arrived: nothing can be measured.".to_owned()),
     }
-    match &record.kill {
-        Some(kill) => parts.push(after_the_kill(record, kill)),
-        None if record.setting.kill == "none" => {}
-        None => parts.push(format!(
-            "No daemon was killed (`--kill {}`): the evacuation finished first.",
-            record.setting.kill
-        )),
-    }
+    parts.extend(record.kill.as_ref().map(|it| after_the_kill(record, it)).or(not_killed(record)));
     parts.join("\n\n")
+}
+
+fn not_killed(record: &Record) -> Option<String> {
+    let kill = &record.setting.kill;
+    (kill != "none")
+        .then(|| format!("No daemon was killed (`--kill {kill}`): the evacuation finished first."))
+}
+
+fn stood_still(record: &Record, kill: &KillRecord) -> impl Iterator<Item = String> {
+    record.stood_still(kill).into_iter().map(|vm| {
+        let pause = seconds(vm.downtime_ms.map_or(0, |pause| pause.round() as u64));
+        format!(
+            "{} was paused for {pause}: its switchover waited for {}'s daemon to restart.",
+            vm.name, kill.host
+        )
+    })
 }
 
 fn table(record: &Record) -> String {
@@ -174,13 +207,7 @@ fn after_the_kill(record: &Record, kill: &KillRecord) -> String {
     } else {
         format!("Migrating to or from it at that moment: {}.", kill.under_way.join(", "))
     };
-    let under_way = [under_way].into_iter().chain(record.stood_still(kill).into_iter().map(|vm| {
-        let pause = seconds(vm.downtime_ms.map_or(0, |pause| pause.round() as u64));
-        format!(
-            "{} was paused for {pause}: its switchover waited for {host}'s daemon to restart.",
-            vm.name
-        )
-    }));
+    let under_way = [under_way].into_iter().chain(stood_still(record, kill));
     let under_way = under_way.collect::<Vec<_>>().join("\n  ");
     let gap = record.longest_idle(kill.killed_at_ms);
     let flow = if gap.lasted_ms() < IDLE_MS {
@@ -222,6 +249,19 @@ mod tests {
         assert!(text.contains("All 3 VMs arrived once, intact"), "{text}");
         assert!(text.contains("80ms on average, 80ms at most"), "{text}");
         assert!(text.contains("a1's daemon was killed at 2.0s; started again at 5.0s"), "{text}");
+    }
+
+    #[test]
+    fn the_brief_text_has_the_verdict_and_no_statistics() {
+        let mut record = record();
+        let text = brief(&record);
+        for expect in ["<vm>-2", "killed at 2.0s", "All 3 VMs arrived once", "of a guest was 80ms."]
+        {
+            assert!(text.contains(expect), "{expect}: {text}");
+        }
+        assert!(!text.contains("Score") && !text.contains("ideal"), "{text}");
+        (record.verdict.vms[1].1, record.verdict.all_intact) = (Fate::Missing, false);
+        assert!(brief(&record).lines().last().unwrap().contains("<vm>-1 is LOST"));
     }
 
     #[test]

@@ -1,9 +1,9 @@
-//! Progress bars for an evacuation.
+//! Progress bars: those of an evacuation, and a counter of VMs for other long work.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Write};
 
-use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 
 use super::words::{maybe_time, percent, rate, size, time, time_left, vms};
 use crate::api::{Report, VmInfo};
@@ -70,6 +70,35 @@ impl Bars {
     pub fn close(&mut self) {
         self.clear();
         self.total.finish_and_clear();
+    }
+}
+
+/// A bar that counts VMs. It is drawn on stderr if that is a terminal, and is removed when it is dropped.
+pub struct Counter(ProgressBar);
+
+impl Default for Counter {
+    fn default() -> Self {
+        Self(bar("{bar:30} {elapsed:>3}  {msg}").with_finish(ProgressFinish::AndClear))
+    }
+}
+
+impl Counter {
+    pub fn is_drawn(&self) -> bool {
+        !self.0.is_hidden()
+    }
+
+    pub fn show(&self, done: usize, all: usize, message: String) {
+        self.0.update(|state| {
+            state.set_len(all as u64);
+            state.set_pos(done as u64);
+        });
+        self.0.set_message(message);
+    }
+
+    /// Prints a line on stderr, above the bar if that is drawn.
+    pub fn remark(&self, text: &str) {
+        // Nobody may listen any more.
+        let _ = self.0.suspend(|| writeln!(io::stderr(), "{text}"));
     }
 }
 

@@ -4,6 +4,7 @@
 #![allow(missing_docs)]
 
 pub mod bars;
+pub mod causes;
 pub mod differences;
 pub mod failover;
 pub mod findings;

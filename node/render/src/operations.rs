@@ -1,6 +1,7 @@
 //! Tables of operations, and of the VMs of one.
 
 use comfy_table::Cell;
+use lifeboat_protocol::codes::Code;
 
 use super::{
     table::{Mood, cell, row, table, text},
@@ -14,9 +15,20 @@ use crate::{
 fn state(one: &OperationInfo) -> (&'static str, Mood) {
     match one.state {
         _ if one.stalled.is_some() => ("stalled", Mood::Bad),
+        _ if lacks_only_readiness(one) => ("recovered, not all ready", Mood::Warning),
         State::Failed => (one.state.name(), Mood::Bad),
         state => (state.name(), Mood::Plain),
     }
+}
+
+fn lacks_only_readiness(one: &OperationInfo) -> bool {
+    one.state == State::Failed
+        && one.failure.as_ref().is_some_and(|it| it.code == Code::ServiceNotReady)
+}
+
+/// Whether it has carried out every step, so that its results say all about its VMs.
+pub fn is_complete(one: &OperationInfo) -> bool {
+    one.state == State::Done || lacks_only_readiness(one)
 }
 
 pub fn operation_table<'a>(all: impl IntoIterator<Item = &'a OperationInfo>) -> String {
@@ -41,11 +53,14 @@ pub fn operation(one: &OperationInfo) -> String {
     for vm in &one.progress {
         made.add_row(row([short(&legible::name(&vm.name)), legible::name(&vm.text)]));
     }
+    format!("{}\n\n{}", heading(one), text(made))
+}
+
+pub fn heading(one: &OperationInfo) -> String {
     let OperationInfo { id, command, host, .. } = one;
-    let heading = format!(
+    legible::name(&format!(
         "operation {id} (`{command}`): {}, started on {host} {} ago",
         state(one).0,
         time(one.age_ms)
-    );
-    format!("{}\n\n{}", legible::name(&heading), text(made))
+    ))
 }

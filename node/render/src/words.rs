@@ -1,11 +1,12 @@
 //! Quantities as people read them, always with their unit.
 
 use std::borrow::Borrow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use crate::api::{
-    DoubleInfo, EvacuationInfo, GoneInfo, LateInfo, MovedInfo, Report, VmInfo, recovered::Recovered,
+    DoubleInfo, EvacuationInfo, GoneInfo, HostInfo, LateInfo, MovedInfo, Report, VmInfo,
+    recovered::Recovered,
 };
 use crate::units::{ByteSize, Rate, format_duration};
 use crate::{api::compat, problem, problem::Problem};
@@ -272,6 +273,23 @@ pub fn vms(count: usize) -> String {
     match count {
         1 => "1 VM".to_owned(),
         count => format!("{count} VMs"),
+    }
+}
+
+/// "a1", "a1 and a2", "a1, a2 and a3".
+pub fn listed(names: &BTreeSet<&str>) -> String {
+    match Vec::from_iter(names.iter().copied()).split_last() {
+        Some((last, others @ [_, ..])) => format!("{} and {last}", others.join(", ")),
+        _ => String::from_iter(names.iter().copied()),
+    }
+}
+
+/// "at site b" for several hosts of one site, and otherwise "on b1" or "on b1 and c1".
+pub fn place(names: &BTreeSet<&str>, hosts: &[HostInfo]) -> String {
+    let site = |name: &&str| hosts.iter().find(|it| it.name == *name).map(|it| &it.site);
+    match Vec::from_iter(BTreeSet::from_iter(names.iter().map(site)))[..] {
+        [Some(site)] if names.len() > 1 => format!("at site {site}"),
+        _ => format!("on {}", listed(names)),
     }
 }
 

@@ -32,7 +32,7 @@ eventually expect_starts b1 lifeboat-test-db 2
 expect_equal "the repeated command's operation" "$(lifeboat recover --test app db --detach --json | jq -r .operation)" "$id"
 pass db
 lifeboat report --follow "$id" --html "$SHARED/test.html"
-expect_output 'Unverified: 2.' cat "$SHARED/test.html"
+expect_output '2 of 2 VMs booted, but have no readiness check.' cat "$SHARED/test.html"
 expect_starts b1 lifeboat-test-app 1
 has_no_test_copies b1
 

@@ -107,6 +107,7 @@ fn with_a_short_battery_the_vm_restarts() {
     let output = Command::new(program()).args(arguments).output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && said.contains("1 restarted, 0 did not"), "{output:?}");
+    assert!(said.contains("the battery lasted 1m, so Lifeboat restarted 1 VM."), "{said}");
 }
 
 #[test]

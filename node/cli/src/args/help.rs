@@ -198,6 +198,7 @@ Exit status:
 pub(super) const REPORT_EXAMPLES: &str = "\
 Examples:
   lifeboat report
+  lifeboat report --verbose
   lifeboat report --follow
   lifeboat report 68f3a2c100000007 --json
   lifeboat report --html evacuation.html

@@ -67,7 +67,7 @@ pub enum Command {
     /// Print this host's event log.
     #[command(after_long_help = help::EVENTS_EXAMPLES)]
     Events(EventsArgs),
-    /// Show the results and timings of an evacuation or a recovery.
+    /// Show the results of an evacuation, a restore, a recovery or a test.
     #[command(after_long_help = help::REPORT_EXAMPLES)]
     Report(ReportArgs),
     /// Serve a read-only dashboard.
@@ -390,7 +390,8 @@ const EVENT_KINDS: [&str; 8] =
 /// `lifeboat report`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ReportArgs {
-    /// Evacuation or operation id from `lifeboat status` [default: the latest evacuation].
+    /// Evacuation or operation id from `lifeboat status` [default: the newest of either; with --json, --html or
+    /// --follow, the newest evacuation].
     pub id: Option<String>,
     /// Follow it to its end, as `lifeboat evacuate` does.
     #[arg(long, short)]
@@ -411,7 +412,8 @@ pub fn command() -> clap::Command {
     command = super::operator::add_flag(command)
         .mut_subcommand("init", |it| super::init::add_trust(super::init::accept_names(it)));
     let verbose = Arg::new("verbose").long("verbose").short('v').action(clap::ArgAction::SetTrue);
-    let verbose = verbose.help("Also show details, such as links, shares and scores");
+    let verbose =
+        verbose.help("Also show details, such as every step, statistics, shares and scores");
     for name in WITH_VERBOSE {
         command = command.mut_subcommand(name, |one| one.arg(verbose.clone()));
     }

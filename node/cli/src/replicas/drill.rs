@@ -1,9 +1,12 @@
 //! `lifeboat recover --test`, and its report.
 
+mod outcome;
+
 use std::{fs, path::Path, time::SystemTime};
 
 use data_encoding::BASE64;
 
+use self::outcome::{advice, headline, notes};
 use super::{
     operation,
     points::{incomplete, request},
@@ -11,7 +14,7 @@ use super::{
 use crate::{
     api::{
         operations::OperationRequest,
-        points::{PointRequest, Screen, Test, TestInfo, TestOutcome, Tests},
+        points::{PointRequest, Screen, Test, TestInfo, Tests},
     },
     connect::Daemon,
     failure::Failure,
@@ -21,7 +24,7 @@ use crate::{
         problems::with_codes,
         replicas::span,
         table::{row, table, text},
-        words::{moment, time, vms},
+        words::{moment, time},
     },
 };
 
@@ -73,16 +76,11 @@ pub(super) async fn show(
 pub(super) fn render(all: &Tests) -> String {
     let mut made = table(&TITLES);
     all.vms.iter().for_each(|vm| made.add_row(row(cells(vm))));
-    format!("{}\n\n{}", text(made), [notes(all), vec![summary(all)]].concat().join("\n"))
-}
-
-fn summary(all: &Tests) -> String {
-    let (passed, tested) =
-        (all.count(TestOutcome::Passed), all.vms.len() - all.count(TestOutcome::Skipped));
-    match all.count(TestOutcome::Unverified) {
-        0 => format!("{passed} of {} passed.", vms(tested)),
-        count => format!("{passed} of {} passed. Unverified: {count}.", vms(tested)),
-    }
+    let closing = [vec![headline(all)], advice(all)].concat().join("\n");
+    let parts = [text(made), notes(all).join("\n"), closing];
+    String::from_iter(parts.iter().filter(|it| !it.is_empty()).map(|it| format!("\n{it}\n")))
+        .trim_end()
+        .to_owned()
 }
 
 /// `all`: `None` until the test has ended.
@@ -92,7 +90,10 @@ pub(super) async fn write_page(
     daemon: &Daemon,
 ) -> Result<(), String> {
     let page = match all {
-        Some(all) => page(&summary(all), &all.vms, &notes(all), &screens(all, daemon).await),
+        Some(all) => {
+            let notes = [notes(all), advice(all)].concat();
+            page(&headline(all), &all.vms, &notes, &screens(all, daemon).await)
+        }
         None => page("The test has not finished.", &[], &[], ""),
     };
     fs::write(file, page)
@@ -119,24 +120,6 @@ fn cells(vm: &TestInfo) -> [String; 7] {
         Some(vm.outcome.name().into()),
     ]
     .map(|it| it.unwrap_or_else(|| "-".into()))
-}
-
-fn notes(all: &Tests) -> Vec<String> {
-    let mut notes =
-        Vec::from_iter(incomplete(&all.unreachable).map(|text| format!("warning: {text}")));
-    for vm in &all.vms {
-        let reasons = Vec::from_iter(vm.reasons.iter().map(ToString::to_string));
-        let kept =
-            Vec::from_iter(vm.kept.iter().map(|copy| {
-                format!("its copy {copy} runs until `lifeboat recover --test --clean`")
-            }));
-        for (label, texts) in
-            [(vm.outcome.name(), &reasons), ("warning", &vm.warnings), ("kept", &kept)]
-        {
-            notes.extend(texts.iter().map(|text| format!("{label}: {}: {text}", vm.name)));
-        }
-    }
-    notes
 }
 
 /// The figures of the copies' consoles.

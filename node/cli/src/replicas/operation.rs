@@ -1,25 +1,27 @@
 //! Follows, reports and cancels an operation. The daemon decides when it has ended, and whether well.
 
+mod progress;
+
 use std::{
-    collections::BTreeMap,
     path::Path,
     time::{Duration, Instant},
 };
 
 use tokio::time::sleep;
 
+use self::progress::Progress;
 use super::{drill, is_unknown_op, recover, reworded};
 use crate::{
     api::operations::{
         ID_PREFIX, Kind, OperationInfo, OperationReport, OperationRequest, Results, State,
     },
     args::{CancelArgs, ReportArgs},
-    connect::Daemon,
+    connect::{Daemon, optional},
     control::ClientError,
     failure::Failure,
     follow::Interrupt,
     legible, operator,
-    output::{print, print_json, remark},
+    output::{is_verbose, print, print_json, remark},
     problem,
     render::{operations, problems::with_codes},
 };
@@ -27,6 +29,8 @@ use crate::{
 const EVERY: Duration = Duration::from_millis(250);
 /// For how long a lost daemon is looked for.
 const SEARCH: Duration = Duration::from_secs(60);
+/// Longer than the daemon waits for other hosts.
+const LISTED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Whether an ID is an operation's, and not an evacuation's.
 pub(crate) fn is_id(id: &str) -> bool {
@@ -35,6 +39,13 @@ pub(crate) fn is_id(id: &str) -> bool {
 
 async fn fetch(daemon: &Daemon, id: &str) -> Result<OperationReport, Failure> {
     daemon.ask(&OperationRequest::Operation { id: id.to_owned() }).await
+}
+
+/// The operation that was started last, on any host that answers.
+pub(crate) async fn newest(daemon: &Daemon) -> Option<OperationInfo> {
+    let all = daemon.call(&OperationRequest::Operations {}, LISTED_WITHIN).await;
+    let all: Vec<OperationInfo> = optional("the recoveries and tests", all);
+    all.into_iter().min_by_key(|it| it.age_ms)
 }
 
 /// Leaves an operation that has just been started to itself. `answer` has its ID.
@@ -63,21 +74,17 @@ async fn follow(daemon: &Daemon, id: &str) -> Result<Option<OperationReport>, Fa
 }
 
 async fn watch(daemon: &Daemon, id: &str) -> Result<OperationReport, Failure> {
-    let (mut told, mut lost_at, mut has_given_key) = (BTreeMap::new(), None, false);
+    let (mut progress, mut lost_at, mut has_given_key) = (Progress::new(is_verbose()), None, false);
     loop {
         match fetch(daemon, id).await {
             Ok(report) => {
                 if lost_at.take().is_some() {
-                    remark("Reconnected to the daemon.");
+                    progress.remark("Reconnected to the daemon.");
                 }
+                progress.show(&report);
                 let info = &report.info;
                 if info.state.has_ended() {
                     return Ok(report);
-                }
-                for vm in &info.progress {
-                    if told.insert(vm.id.clone(), vm.text.clone()).as_ref() != Some(&vm.text) {
-                        remark(&legible::name(&format!("{}: {}", vm.name, vm.text)));
-                    }
                 }
                 if info.needs_key && operator::has_key() && !has_given_key {
                     let request = OperationRequest::ResumeOperation { id: id.to_owned() };
@@ -91,7 +98,7 @@ async fn watch(daemon: &Daemon, id: &str) -> Result<OperationReport, Failure> {
             Err(failure) => {
                 has_given_key = false;
                 let since: &Instant = lost_at.get_or_insert_with(|| {
-                    remark(&format!(
+                    progress.remark(&format!(
                         "The daemon does not answer. The operation continues when it is back; reconnecting for up to {}s.",
                         SEARCH.as_secs()
                     ));
@@ -143,7 +150,11 @@ pub(super) async fn to_the_end(
         follow(daemon, id).await?.ok_or_else(|| interrupted(id))?;
     match result {
         Results::Recovery(all) if json => print_json(&with_codes(&all))?,
-        Results::Recovery(all) => print(&format!("\n{}", recover::render(&all)))?,
+        // The results of unfinished VMs would read as failures.
+        _ if !json && !info.state.has_ended() => {
+            print(&format!("\n{}", operations::operation(&info)))?
+        }
+        Results::Recovery(all) => recover::show(&all, info.kind == Kind::Replace, daemon).await?,
         Results::Test(all) => {
             drill::show(&all, html.filter(|_| info.state.has_ended()), json, daemon).await?
         }
@@ -176,11 +187,14 @@ pub(crate) async fn report(
     if args.client.json {
         print_json(&with_codes(&report))?;
     } else {
-        print(&operations::operation(info))?;
+        let is_brief = operations::is_complete(info) && !is_verbose();
+        print(&if is_brief { operations::heading(info) } else { operations::operation(info) })?;
         match result {
             _ if !info.state.has_ended() => {}
-            Results::Recovery(all) => print(&format!("\n{}", recover::render(all)))?,
-            Results::Test(all) => print(&format!("\n{}", drill::render(all)))?,
+            Results::Recovery(all) => {
+                recover::show(all, info.kind == Kind::Replace, daemon).await?
+            }
+            Results::Test(all) => print(&drill::render(all))?,
         }
         if let Some(why) = verdict(info).err().filter(|_| !args.follow) {
             print(&format!("\n! {why}"))?;

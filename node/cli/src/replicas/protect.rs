@@ -236,8 +236,10 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
     changed.warnings.iter().for_each(|text| remark(&format!("warning: {text}")));
     if args.wait || args.verify {
         let (all, mut of_contents) = (std::mem::take(&mut changed.replicas), Vec::new());
+        let mut complete = 0;
         for (one, round) in wait::for_rounds(daemon, all).await {
             let lacks = lacking(&one, &changed.disks_at_risk);
+            complete += usize::from(round.is_ok() && lacks.is_empty());
             let outcome = |()| match args.verify {
                 true => verdict(&one, &lacks),
                 false => Ok(completed(&one, &lacks)),
@@ -250,6 +252,8 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
             warnings(&one).for_each(|text| remark(&text));
             changed.replicas.push(one);
         }
+        let closing = wait::closing(complete, changed.replicas.len()).filter(|_| !args.verify);
+        closing.map_or(Ok(()), |text| say(&text))?;
         // The last problem gives the command its code.
         of_contents.sort_by_key(|problem| problem.code == Code::ReplicaDamaged);
         changed.failures.extend(of_contents);

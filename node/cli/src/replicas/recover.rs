@@ -2,15 +2,17 @@
 //!
 //! Invariant: only VMs that were shown as planned are recovered, and only after the operator's confirmation.
 
+mod outcome;
+
 use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::Args;
-use comfy_table::Cell;
 use lifeboat_protocol::codes::Code;
 
 use super::{drill, operation, points::parse_at, request};
 use crate::{
     api::{
+        Request, Status,
         operations::Launch,
         points::Test,
         replicas::{Needs, Recover, Recoveries, RecoveryInfo, RecoveryOutcome, ReplicaRequest},
@@ -19,15 +21,10 @@ use crate::{
     connect::Daemon,
     failure::Failure,
     legible,
-    output::{can_ask, no_terminal, print, print_json, remark},
+    output::{can_ask, is_verbose, no_terminal, print, print_json, remark},
     problem,
     question::{Question, list},
-    render::{
-        problems::with_codes,
-        replicas::{service_table, span},
-        table::{Mood, cell, table, text},
-        words::{short, vms},
-    },
+    render::{problems::with_codes, words::vms},
 };
 
 const HELP: &str = "\
@@ -57,7 +54,8 @@ cannot, and add --not-held.
 --replace recovers VMs whose hosts are reachable. It powers them off and undefines them there, and keeps their disks.
 
 --test boots throw-away copies on isolated networks, runs their checks, and removes them. It changes no VM, \
-so it needs no confirmation.
+so it needs no confirmation. A copy passes by its readiness check (`lifeboat policy --ready`) or its guest agent. \
+One that has neither is `unverified` once it has booted, which does not change the exit status.
 
 The daemon stores each of these as an operation, and continues it after a restart or a power cut. Ctrl-C does not stop \
 it. `lifeboat status` shows its ID, `lifeboat report --follow ID` follows it, and `lifeboat cancel ID` ends it.
@@ -218,7 +216,7 @@ async fn recover(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failure> {
         // No VM can be recovered any more, or an earlier daemon has answered with the results.
         merge(&mut all, &answer);
         if !json {
-            print(&format!("\n{}", render(&all)))?;
+            show(&all, args.replace, daemon).await?;
         }
     }
     if json {
@@ -351,46 +349,13 @@ fn verdict(all: &Recoveries, from: &[String]) -> Result<(), Failure> {
     all.failure(from).map(Failure::NotDone).map_or(Ok(()), Err)
 }
 
-pub(super) fn render(all: &Recoveries) -> String {
-    let mut made = table(&["vm", "from", "to", "?>priority", ">data age", "state"]);
-    let mut notes = String::new();
-    for vm in &all.vms {
-        let (name, (state, mood)) = (legible::name(&vm.name), state(vm));
-        let age = match (vm.data_age_s, vm.outcome) {
-            (Some(age), _) => span(age),
-            (None, RecoveryOutcome::Planned | RecoveryOutcome::Recovered) => {
-                "shared storage".into()
-            }
-            (None, _) => "-".to_owned(),
-        };
-        made.add_row(vec![
-            Cell::new(short(&name)),
-            Cell::new(legible::name(&vm.from)),
-            Cell::new(legible::name(vm.to.as_deref().unwrap_or("-"))),
-            Cell::new(vm.priority),
-            Cell::new(age),
-            cell(state, mood),
-        ]);
-        for (label, texts) in [(state, &vm.reasons), ("warning", &vm.warnings)] {
-            notes.extend(texts.iter().map(|text| format!("\n{label}: {name}: {}", text.legible())));
-        }
-    }
-    let gap = if notes.is_empty() { "" } else { "\n" };
-    format!(
-        "{}{gap}{notes}{}",
-        text(made),
-        service_table(all.vms.iter().flat_map(|vm| &vm.service))
-    )
+fn render(all: &Recoveries) -> String {
+    outcome::render(all, is_verbose())
 }
 
-fn state(vm: &RecoveryInfo) -> (&'static str, Mood) {
-    match (vm.outcome, vm.starts) {
-        (RecoveryOutcome::Planned, true) => ("planned", Mood::Plain),
-        (RecoveryOutcome::Planned, false) => ("planned, stays shut off", Mood::Plain),
-        (RecoveryOutcome::Recovered, true) => ("recovered", Mood::Plain),
-        (RecoveryOutcome::Recovered, false) => ("recovered, shut off", Mood::Plain),
-        (RecoveryOutcome::Elsewhere, _) => ("elsewhere", Mood::Plain),
-        (RecoveryOutcome::Blocked, _) => ("blocked", Mood::Bad),
-        (RecoveryOutcome::Failed, _) => ("failed", Mood::Bad),
-    }
+/// Prints the results of a recovery that has ended.
+pub(super) async fn show(all: &Recoveries, replaces: bool, daemon: &Daemon) -> Result<(), Failure> {
+    // Without them, the sentences name hosts instead of sites.
+    let hosts = daemon.ask::<Status>(&Request::Status).await.map(|it| it.hosts).unwrap_or_default();
+    print(&format!("\n{}\n\n{}", render(all), outcome::closing(all, replaces, &hosts)))
 }

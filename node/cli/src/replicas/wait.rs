@@ -2,20 +2,18 @@
 
 use std::time::{Duration, Instant};
 
-use indicatif::{ProgressBar, ProgressStyle};
 use lifeboat_protocol::codes::Code;
 
 use super::request;
 use crate::{
     api::replicas::{ReplicaInfo, ReplicaRequest, ReplicaState, Replicas},
     connect::Daemon,
-    legible,
-    output::remark,
-    problem,
+    legible, problem,
     problem::Problem,
     render::{
+        bars::Counter,
         replicas::{span, state_name},
-        words::{short, size},
+        words::{short, size, vms},
     },
 };
 
@@ -91,7 +89,9 @@ fn end_of(one: &ReplicaInfo) -> Option<Result<(), Problem>> {
     }
     let name = &one.name;
     let reword = |why: &str| {
-        format!("the round of {name} failed: {why}; it stays protected, and the daemon retries")
+        format!(
+            "the replication of {name} failed: {why}; it stays protected, and the daemon retries"
+        )
     };
     Some(Err(one.problem.as_ref()?.reworded(reword).or(Code::ReplicationFailed)))
 }
@@ -103,8 +103,7 @@ pub(super) async fn for_rounds(
 ) -> Vec<(ReplicaInfo, Result<(), Problem>)> {
     let mut next_line = Instant::now();
     let mut rounds: Vec<Round> = all.into_iter().map(|info| Round::new(info, next_line)).collect();
-    let style = ProgressStyle::with_template("{wide_msg}").expect("the template is valid");
-    let bar = ProgressBar::no_length().with_style(style);
+    let counter = Counter::default();
     while !rounds.is_empty() {
         let answer = request::<Replicas>(daemon, &ReplicaRequest::Replicas { local: false }).await;
         let (now, answer) = (Instant::now(), answer.map_err(|failure| failure.to_string()));
@@ -112,15 +111,27 @@ pub(super) async fn for_rounds(
             round.update(now, answer.as_ref().map(|it| &it.replicas[..]).map_err(String::as_str));
         }
         let Some(line) = progress(&rounds, now) else { break };
-        if bar.is_hidden() && now >= next_line {
-            remark(&line);
+        if !counter.is_drawn() && now >= next_line {
+            counter.remark(&line);
             next_line = now + LINE_EVERY;
         }
-        bar.set_message(line);
+        counter.show(rounds.iter().filter(|it| it.end.is_some()).count(), rounds.len(), line);
         tokio::time::sleep(ASK_EVERY).await;
     }
-    bar.finish_and_clear();
     rounds.into_iter().filter_map(|round| Some((round.info, round.end?))).collect()
+}
+
+/// The last sentences after waiting for `all` VMs. `None` for a single one, whose own line says as much.
+pub(super) fn closing(complete: usize, all: usize) -> Option<String> {
+    let next = "To check that they can be recovered, run `lifeboat recover --test`.";
+    let has = if complete == 1 { "has" } else { "have" };
+    (all > 1).then(|| match complete == all {
+        true => format!("All {} have a new recovery point. {next}", vms(all)),
+        false => format!(
+            "{complete} of {} {has} a new recovery point with all disks. `lifeboat status` shows what the others need.",
+            vms(all)
+        ),
+    })
 }
 
 /// `None` once all rounds have ended.
@@ -140,6 +151,16 @@ fn progress(rounds: &[Round], now: Instant) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_vms_get_a_closing_sentence() {
+        let all = "All 20 VMs have a new recovery point. To check that they can be recovered, run `lifeboat recover --test`.";
+        let some = "1 of 2 VMs has a new recovery point with all disks. `lifeboat status` shows what the others need.";
+        assert_eq!(
+            [closing(20, 20), closing(1, 2), closing(1, 1)].each_ref().map(Option::as_deref),
+            [Some(all), Some(some), None]
+        );
+    }
 
     #[test]
     fn a_round_fails_only_if_the_host_of_its_replica_stays_unreachable() {

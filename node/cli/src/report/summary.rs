@@ -8,7 +8,7 @@ use crate::api::{DoubleInfo, EvacuationInfo, GoneInfo, Report};
 use crate::render::words::{self, time};
 
 /// What it came to.
-pub(crate) fn summary(full: &FullReport) -> String {
+pub(crate) fn summary(full: &FullReport, is_verbose: bool) -> String {
     let FullReport { report, savings, recovered, restarted, .. } = full;
     let one = &report.evacuation;
     let mut out = how_many(report, full.recovered_out());
@@ -67,6 +67,10 @@ pub(crate) fn summary(full: &FullReport) -> String {
         let _ = write!(out, ", {} {have} moved in evacuation {}", words::vms(other.vms), other.id);
     }
     match &report.measures {
+        Some(measures) if !is_verbose && one.state == "done" => {
+            let _ = write!(out, ". That took {}.", time(measures.total_ms));
+        }
+        _ if !is_verbose => out.push('.'),
         // The other measures compare with the time that the link needs, which a restart hardly uses.
         Some(measures) if !restarted.is_empty() => {
             let (total, longest) =

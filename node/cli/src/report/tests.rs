@@ -10,11 +10,11 @@ fn without_savings(report: &Report) -> FullReport {
 }
 
 fn render(report: &Report) -> String {
-    super::render(&without_savings(report))
+    super::render(&without_savings(report), true)
 }
 
 fn summary(report: &Report) -> String {
-    super::summary(&without_savings(report))
+    super::summary(&without_savings(report), true)
 }
 
 fn squeezed(text: &str) -> String {
@@ -26,14 +26,14 @@ fn savings_are_shown_in_total_and_by_vm_and_never_as_false_zeros() {
     let arrived = |name: &str| Arrived { id: name.to_owned(), ..samples::arrived(name) };
     let (arrived, measures) = (vec![arrived("db"), arrived("web")], Some(samples::measures()));
     let mut full = without_savings(&Report { arrived, measures, ..samples::report() });
-    let text = squeezed(&super::render(&full));
+    let text = squeezed(&super::render(&full, true));
     let unknown = "zero pages saved unknown deduplication saved unknown compression saved unknown";
     assert!(text.contains(unknown) && !text.contains("BYTES SAVED"), "{text}");
     assert!(json(&full)["savings"]["total"].is_null());
 
     let saved = Saved { zero_bytes: 3 << 30, deduplicated_bytes: 2 << 20, compressed_bytes: 0 };
     full.savings = SavingsInfo::new([("db".to_owned(), saved)].into());
-    let text = squeezed(&super::render(&full));
+    let text = squeezed(&super::render(&full, true));
     for expect in [
         "COMPRESSION db 3 GiB 2 MiB 0 B web unknown unknown unknown",
         "zero pages saved 3 GiB not known for 1 VM deduplication saved 2 MiB not known for 1 VM",
@@ -41,6 +41,21 @@ fn savings_are_shown_in_total_and_by_vm_and_never_as_false_zeros() {
         assert!(text.contains(expect), "{text}");
     }
     assert_eq!(json(&full)["savings"]["vms"]["db"]["deduplicated_bytes"], 2 << 20);
+}
+
+#[test]
+fn statistics_and_savings_need_verbose() {
+    let evacuation =
+        EvacuationInfo { state: "done".to_owned(), vms_arrived: 1, ..samples::evacuation() };
+    let (arrived, measures) = (vec![samples::arrived("db")], Some(samples::measures()));
+    let mut full = without_savings(&Report { evacuation, arrived, measures, ..samples::report() });
+    full.savings = SavingsInfo::new([("id of db".to_owned(), Saved::default())].into());
+    assert_eq!(
+        squeezed(&super::render(&full, false)),
+        "evacuation 68f3a2c100000007 of a to b: done, started on a1 10s ago \
+         ARRIVED VM FROM TO TOOK PAUSED HOW db a1 b1 25s 80ms live 1 of 1 VM arrived. That took 26s."
+    );
+    assert_eq!(super::summary(&without_savings(&samples::report()), false), "0 of 0 VMs arrived.");
 }
 
 #[test]
@@ -308,7 +323,7 @@ fn recovered_vms_are_listed_with_their_data_age_and_have_not_arrived() {
     full.recovered = vec![samples::recovered("db", Some(41_200)), samples::recovered("web", None)];
     for state in ["done", "cancelled"] {
         full.report.evacuation.state = state.to_owned();
-        let text = squeezed(&super::render(&full));
+        let text = squeezed(&super::render(&full, true));
         assert!(text.contains("db a1 b1 42s web a1 b1 shared storage"), "{text}");
         assert!(
             text.ends_with("0 of 2 VMs arrived, 2 recovered from data up to 42s old"),

@@ -47,6 +47,18 @@ fn done(arrived: Vec<crate::api::Arrived>) -> Report {
 }
 
 #[test]
+fn a_closed_destination_is_told_only_if_it_stays_closed() {
+    let reasons = vec![problem!(NotAccepting, "a2: not accepting VMs").into()];
+    let mut report = active(vec![VmInfo { reasons, ..vm("db", "b1", "queued") }]);
+    let mut play = Play::new();
+    let told = [100, REOPENED_WITHIN_MS, REOPENED_WITHIN_MS + 1].map(|age_ms| {
+        report.evacuation.age_ms = age_ms;
+        play.take(&report).0.len()
+    });
+    assert_eq!(told, [0, 1, 0]);
+}
+
+#[test]
 fn each_step_is_said_once() {
     let mut play = Play::new();
     let mut check = |report: &Report, expect: &[&str], verdict: Verdict| {

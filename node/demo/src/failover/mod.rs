@@ -39,10 +39,12 @@ pub(super) async fn play(
     guests: &[(String, Definition)],
     directory: &Path,
     viewer: Option<oneshot::Sender<PathBuf>>,
+    is_verbose: bool,
 ) -> anyhow::Result<(bool, Cluster, Arbiter)> {
     let vms: Vec<&str> = guests.iter().map(|(_, guest)| guest.name.as_str()).collect();
     let announcement = announcement(options, vms.len());
-    let mut stage = Stage::start(layout(options, guests, directory)?, LEASE, &announcement).await?;
+    let mut stage =
+        Stage::start(layout(options, guests, directory)?, LEASE, &announcement, is_verbose).await?;
     if let Some(viewer) = viewer {
         // The demo runs also if the viewer has gone.
         let _ = viewer.send(stage.cluster().host("b1")?.socket());
@@ -59,8 +61,7 @@ pub(super) async fn play(
 fn announcement(options: &DemoOptions, vms: usize) -> String {
     format!(
         "Two sites, a and b, of {} {} each, and an arbiter, as processes on this machine.\nSite a \
-         runs {}. A lease lasts {}, and each host has a simulated watchdog.\nStarting {} daemons, \
-         carriers and hypervisors ...\n",
+         runs {}. A lease lasts {}, and each host has a simulated watchdog.\nStarting {} hosts ...\n",
         options.hosts,
         if options.hosts == 1 { "host" } else { "hosts" },
         words::vms(vms),

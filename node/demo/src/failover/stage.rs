@@ -1,6 +1,10 @@
 //! The hosts with their watchdogs, and the timed lines that tell what happens to them.
 
-use std::{collections::BTreeMap, fs, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs,
+    time::{Duration, SystemTime},
+};
 
 use tokio::{
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
@@ -8,7 +12,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{events, watchdog::Watchdog};
+use super::{
+    events::{self, Event, Story},
+    watchdog::Watchdog,
+};
 use crate::{
     cluster::{Cluster, Layout, Ownership, WATCHDOG_SOCKET},
     screen::Screen,
@@ -22,8 +29,9 @@ pub(super) struct Stage {
     watchdogs: JoinSet<(String, Duration)>,
     watchdog_of: BTreeMap<String, AbortHandle>,
     cluster: Cluster,
-    /// Of site b, each with its host.
-    events: UnboundedReceiver<(String, String)>,
+    /// Of site b.
+    events: UnboundedReceiver<Event>,
+    story: Story,
     _followers: JoinSet<anyhow::Result<()>>,
     screen: Screen,
     started: Instant,
@@ -34,6 +42,7 @@ impl Stage {
         layout: Layout,
         lease: Duration,
         announcement: &str,
+        is_verbose: bool,
     ) -> anyhow::Result<Self> {
         let screen = Screen::Plain { told: None };
         screen.say(announcement)?;
@@ -58,8 +67,17 @@ impl Stage {
         for host in cluster.hosts().iter().filter(|it| it.site == "b") {
             followers.spawn(events::follow(host.name.clone(), host.socket(), sender.clone()));
         }
-        let started = Instant::now();
-        Ok(Self { watchdogs, watchdog_of, cluster, events, _followers: followers, screen, started })
+        let (started, story) = (Instant::now(), Story::new(is_verbose));
+        Ok(Self {
+            watchdogs,
+            watchdog_of,
+            cluster,
+            events,
+            story,
+            _followers: followers,
+            screen,
+            started,
+        })
     }
 
     pub(super) fn cluster(&self) -> &Cluster {
@@ -82,8 +100,8 @@ impl Stage {
     /// Waits until the next look is due, and prints what has happened meanwhile.
     pub(super) async fn pause(&mut self) -> anyhow::Result<()> {
         sleep(LOOK_EVERY).await;
-        while let Ok((host, text)) = self.events.try_recv() {
-            self.tell(&format!("{host}: {text}"))?;
+        while let Ok(event) = self.events.try_recv() {
+            self.story.line(event).map_or(Ok(()), |line| self.tell(&line))?;
         }
         while let Some(ended) = self.watchdogs.try_join_next() {
             // The others have lost power with their hosts.
@@ -99,6 +117,7 @@ impl Stage {
 
     /// Kills every process of the site's hosts, and the link to them.
     pub(super) fn power_off(&mut self, site: &str) -> anyhow::Result<()> {
+        self.story.site_is_lost(SystemTime::now());
         let hosts = self.cluster.hosts().iter().filter(|it| it.site == site);
         for name in Vec::from_iter(hosts.map(|it| it.name.clone())) {
             // A guard that outlived its watchdog would withdraw from its leases.
