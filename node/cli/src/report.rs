@@ -40,7 +40,7 @@ pub(super) async fn run(daemon: &Daemon, args: &ReportArgs) -> Result<(), Failur
         && let Some(newest) = operation::newest(daemon).await
         && !fetched.as_ref().is_ok_and(|it| it.report.evacuation.age_ms < newest.age_ms)
     {
-        return operation::report(daemon, &newest.id, args, None).await;
+        return operation::report_listed(daemon, &newest, args).await;
     }
     let mut full = fetched?;
     if args.follow {

@@ -88,11 +88,11 @@ impl Counter {
     }
 
     pub fn show(&self, done: usize, all: usize, message: String) {
+        self.0.set_message(message);
         self.0.update(|state| {
             state.set_len(all as u64);
             state.set_pos(done as u64);
         });
-        self.0.set_message(message);
     }
 
     /// Prints a line on stderr, above the bar if that is drawn.

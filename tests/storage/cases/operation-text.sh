@@ -23,17 +23,15 @@ at_terminal a1 '' protect "${vms[@]}" --to B --every 1h --wait
 screen_has 'All 3 VMs have a new recovery point.'
 
 echo "== a test at a terminal, of a VM without a check"
-write_in_copy() {
-    eventually expect_state b1 lifeboat-test-app running
-    # Only writes after the boot count, and the copy ends with the first of those.
-    while mark b1 lifeboat-test-app 5; do sleep 1; done
-}
-write_in_copy &>/dev/null &
-at_terminal b1 '' recover --test app
-wait $!
-screen_has '0 of 1 VM done' 'app: awaiting the check of its copy on b1' \
-    '1 of 1 VM booted, but has no readiness check.' 'lifeboat policy --ready tcp:22 app'
-expect_output '1 of 1 VM booted' lifeboat report
+at_terminal b1 '' recover --test app &
+testing=$!
+eventually screen_has 'app: awaiting the check of its copy on b1'
+# The test of a copy without a check ends when that writes to a disk.
+mark b1 lifeboat-test-app 5
+wait $testing
+screen_has '0 of 1 VM done' '1 of 1 VM booted, but has no readiness check.' 'lifeboat policy --ready tcp:22 app'
+expect_output '1 of 1 VM booted' lifeboat_at b1 report
+expect_output 'done, started on b1' lifeboat_at a1 report
 
 echo "== a recovery without a terminal, in which two guests do not answer"
 lose b1 a1

@@ -15,6 +15,7 @@ use crate::{
     api::operations::{
         ID_PREFIX, Kind, OperationInfo, OperationReport, OperationRequest, Results, State,
     },
+    api::{Request, Status},
     args::{CancelArgs, ReportArgs},
     connect::{Daemon, optional},
     control::ClientError,
@@ -160,6 +161,20 @@ pub(super) async fn to_the_end(
         }
     }
     verdict(&info)
+}
+
+/// `lifeboat report` without an ID, for a listed operation. Only its own host has its results.
+pub(crate) async fn report_listed(
+    daemon: &Daemon,
+    info: &OperationInfo,
+    args: &ReportArgs,
+) -> Result<(), Failure> {
+    if daemon.ask::<Status>(&Request::Status).await?.node == info.host {
+        return report(daemon, &info.id, args, None).await;
+    }
+    let why = verdict(info).err().map(|why| format!("! {why}\n\n")).unwrap_or_default();
+    let next = format!("To see each VM, run `lifeboat report {}` on {}.", info.id, info.host);
+    print(&format!("{}\n\n{why}{}", operations::heading(info), legible::name(&next)))
 }
 
 /// `lifeboat report ID`.
