@@ -52,6 +52,8 @@ pub enum Situation {
     Outage,
     /// An evacuation or a restore is active.
     Migrating,
+    /// Hosts with VMs have lost mains power, and no evacuation is active.
+    OnBattery,
     /// VMs have been recovered, and have not returned.
     Recovered,
     /// VMs have migrated, and have not returned.

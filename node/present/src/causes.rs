@@ -59,7 +59,13 @@ pub(crate) fn find(facts: &Facts, outages: &[Outage], rows: &mut [Row<'_>]) -> V
     let mut causes = whereabouts(facts);
     causes.extend(outages.iter().map(|it| it.cause.clone()));
     causes.extend(fences(facts));
+    causes.extend((!facts.late.is_empty()).then(|| Cause {
+        level: Severity::Bad,
+        problem: words::not_in_time(facts.late.iter()),
+        vms: facts.late.iter().map(|it| it.name.clone()).collect(),
+    }));
     let general = cluster::beside_outages(&facts.status, &facts.peers).into_iter();
+    let general = general.filter(|it| it.code != Code::DeadlineAtRisk || facts.late.is_empty());
     let stalled = facts.operations.iter().filter_map(|it| it.stalled.clone());
     let suspected = facts.status.hosts.iter().filter(|it| it.state == "suspected");
     let suspected = Vec::from_iter(suspected.map(|it| &*it.name));

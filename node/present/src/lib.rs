@@ -42,6 +42,8 @@ pub struct Facts {
     pub status: Status,
     pub peers: PeerData,
     pub vms: Vec<VmInfo>,
+    /// The VMs that an active evacuation is not expected to move in time.
+    pub late: Vec<api::LateInfo>,
     pub whereabouts: Whereabouts,
     /// `None` if they could not be listed.
     pub replicas: Option<Replicas>,

@@ -33,10 +33,11 @@ pub(crate) fn judge(
         .or_else(|| recovering(tasks))
         .or_else(|| outage(facts, outages))
         .or_else(|| migrating(tasks))
+        .or_else(|| on_battery(facts, rows))
         .or_else(|| away(facts, rows))
         .unwrap_or_else(|| in_peace(facts, rows, outages, causes));
     let least = match situation {
-        Situation::Conflict | Situation::AtRisk => Severity::Bad,
+        Situation::Conflict | Situation::OnBattery | Situation::AtRisk => Severity::Bad,
         Situation::Unprotected | Situation::NeedsAttention => Severity::Warning,
         Situation::Prepared => Severity::Good,
         _ => Severity::Neutral,
@@ -87,6 +88,21 @@ fn migrating(tasks: &[Task]) -> Option<Judged> {
     let is_evacuating = progress(tasks, &[TaskKind::Evacuation]).is_some();
     let headline = if is_evacuating { "Evacuating" } else { "Restoring" };
     Some((Situation::Migrating, headline.into(), summary))
+}
+
+fn on_battery(facts: &Facts, rows: &[Row<'_>]) -> Option<Judged> {
+    let is_on_battery =
+        |host: &String| facts.peers.outage.power.get(host).is_some_and(|it| it.on_battery);
+    let exposed = rows.iter().filter(|it| it.vm.state != VmState::ShutOff).map(|it| &it.vm.host);
+    let exposed = Vec::from_iter(exposed.filter(|it| is_on_battery(it)));
+    exposed.first()?;
+    let left = exposed.iter().filter_map(|it| facts.host(it)?.runtime_left_ms).min();
+    let left = left.map(|ms| format!(", with {} left", time(ms))).unwrap_or_default();
+    let summary = format!(
+        "{} on battery{left}, and no evacuation is active.",
+        vms_that(exposed.len(), "runs", "run")
+    );
+    Some((Situation::OnBattery, "On battery".into(), summary))
 }
 
 /// "site b", or the hosts if `as_hosts`.

@@ -50,6 +50,7 @@ fn prepared() -> Facts {
         status: Status { node: b1.clone(), site: "b".into(), ..samples::status() },
         peers: PeerData::default(),
         vms: names.iter().map(listed).collect(),
+        late: Vec::new(),
         whereabouts: Whereabouts::default(),
         replicas: Some(Replicas {
             replicas: names.iter().map(replica).collect(),
@@ -265,4 +266,30 @@ fn problems_grow_with_causes_and_not_with_vms() {
     assert_eq!(untested, "each of 20 VMs: test it [test-overdue]");
     assert!(now.causes.iter().all(|it| it.vms.len() == VMS));
     assert_eq!((now.situation, now.level), (Situation::AtRisk, Severity::Bad));
+}
+
+#[test]
+fn a_power_failure_is_an_emergency_until_the_vms_are_expected_to_leave_in_time() {
+    let mut facts = prepared();
+    let power = api::outage::PowerInfo {
+        on_battery: true,
+        ups_unavailable: false,
+        battery_ms: None,
+        may_switch_off: false,
+    };
+    facts.peers.outage.power.insert("a1".into(), power);
+    facts.status.hosts[0].runtime_left_ms = Some(300_000);
+    let now = describe(&facts);
+    let expected = "20 VMs run on battery, with 5m left, and no evacuation is active.";
+    assert_eq!((&*now.summary, now.level), (expected, Severity::Bad));
+
+    facts.status.evacuations.push(samples::evacuation());
+    let now = describe(&facts);
+    assert_eq!((now.situation, now.level), (Situation::Migrating, Severity::Warning));
+    facts.late.push(samples::late("vm 07", 9000, "power"));
+    let now = describe(&facts);
+    assert_eq!(
+        (&*now.vms[0].name, now.vms[0].level, now.level),
+        ("vm 07", Severity::Bad, Severity::Bad)
+    );
 }

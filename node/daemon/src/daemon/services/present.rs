@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     api::{
-        Request, VmInfo,
+        Report, Request, VmInfo,
         answer::Refusal,
         failover::{FailoverRequest, Failovers},
         operations::OperationRequest,
@@ -79,6 +79,13 @@ async fn collect(
         }
         (replicas, _) => (None, replicas.ok()),
     };
+    let mut late = Vec::new();
+    for one in
+        status.evacuations.iter().filter(|it| it.state == "active" && it.merged_into.is_none())
+    {
+        let report: Report = daemon.ask(&Request::Report { id: Some(one.id.clone()) }).await?;
+        late.extend(report.late);
+    }
     let mut fences = spawn_blocking(move || gate.refused()).await?;
     fences.extend(owners.fenced.iter().map(|it| (it.name.clone(), it.fence.clone())));
     let (operations, failovers) = (operations.unwrap_or_default(), failovers.unwrap_or_default());
@@ -86,6 +93,7 @@ async fn collect(
         status,
         peers,
         vms,
+        late,
         whereabouts,
         replicas,
         owners,
