@@ -1,4 +1,4 @@
-// States of a cluster, as a daemon's answers to `status`, `vms`, `report` and `doctor`.
+// States of a cluster, as a daemon's answers to `status`, `vms`, `report`, `present` and others.
 
 const GIB = 2 ** 30;
 export const ID = "68f3a2c100000007";
@@ -8,6 +8,18 @@ const host = (name, fields) => ({
   memory_free_bytes: 96 * GIB, cpu_free_permille: 900, runtime_left_ms: null, nic_sent_bytes_per_sec: 0,
   nic_received_bytes_per_sec: 0, hypervisor_up: true, takes_arrivals: true, lacks: null, vms_left: 0, vms_stuck: 0,
   round_trip_us: 500, ...fields,
+});
+
+const described = ({ id, name, host: on }) => ({
+  id, name, host: on, site: "a", state: "running", level: "good", home: null, protection: "replica", replica_host: "b1",
+  data_age_s: 42, every_s: 300, target_s: 660, keep: { hourly: 24, daily: 7 }, points: 3, failover: null, next_step: null,
+  last_test: { outcome: "passed", age_s: 7200, boot_ms: 7000, reason: null },
+  commands: [{ label: "Test its recovery", command: `lifeboat recover ${name} --test` }],
+});
+
+export const task = fields => ({
+  id: ID, kind: "evacuation", title: "Evacuation from a to b", state: "done", age_ms: 3_600_000, vms_done: 12, vms_total: 12,
+  time_left_ms: null, failure: null, ...fields,
 });
 
 /** VMs vm-1, vm-2, ... on hosts a1, a2, ..., all ready to leave for b1. */
@@ -31,25 +43,17 @@ export function peacetime({ vms: vmCount = 12, hosts: hostCount = 3 } = {}) {
     },
     vms,
     reports: [],
-    survival: survival(vms),
+    operations: [],
+    present: {
+      situation: "prepared", level: "good", headline: "Prepared", causes: [], vms: vms.map(described), tasks: [],
+      summary: "Every VM would survive the loss of its site, with data up to 42s old.",
+    },
     doctor: {
       ready: true,
       hosts: hosts.map(({ name }) => ({ name, ready: true, findings: [] })),
       vms: vms.map(({ id, name, host: from }) => ({ id, name, from, to: "b1", ready: true, findings: [] })),
     },
   };
-}
-
-/** The verdict on these VMs of site a. `loss` overrides what the loss of that site would do to the first. */
-export function survival(vms, loss = {}) {
-  const fate = { level: "good", to: "b1", data_loss_s: 0, time_to_service_ms: 7000, problem: null };
-  const all = vms.map(({ id, name, host: from }, at) => ({
-    id, name, host: from, site: "a", last_test: { outcome: "passed", age_s: 7200 },
-    power_failure: { ...fate, outcome: "migrates" }, site_loss: { ...fate, outcome: "recovers", data_loss_s: 42, ...(at ? {} : loss) },
-  }));
-  const [power, lost] = [all[0].power_failure, all[0].site_loss].map(one => ({ ...one, surviving_vms: vms.length - (one.to ? 0 : 1) }));
-  const flags = { unprotected: false, rpo_missed: false, test_due: false };
-  return { evacuating: false, sites: [{ site: "a", vms: vms.length, power_failure: power, site_loss: lost }], vms: all.map(vm => ({ ...vm, ...flags })) };
 }
 
 /** Each VM takes 20 s. `done` have arrived, the next one is half way, and the deadline leaves 2 minutes to spare. */
@@ -82,6 +86,14 @@ export function evacuating({ done = 5, ...sizes } = {}) {
     remaining_ms: moving ? needed : null,
   };
   status.evacuations.push(evacuation);
+  const { present } = cluster;
+  present.vms.slice(0, done).forEach(vm => Object.assign(vm, { home: vm.host, host: "b1", site: "b", level: "neutral" }));
+  if (moving) present.vms[done].state = "migrating";
+  Object.assign(present, moving
+    ? { situation: "migrating", headline: "Evacuating", summary: `Evacuation from a to b has finished ${done} of ${present.vms.length} VMs.` }
+    : { situation: "away", headline: "VMs are away from home", summary: "To move them back, run `lifeboat restore --all`." }, {
+    level: "neutral", tasks: [task({ state: evacuation.state, age_ms: age, vms_done: done, vms_total: present.vms.length })],
+  });
   cluster.reports.push({
     evacuation, links: status.links, arrived, waiting, uncertain: [], doubles: [], late: [], goes_on: [], moved_by: [],
     measures: {
@@ -91,4 +103,35 @@ export function evacuating({ done = 5, ...sizes } = {}) {
     },
   });
   return cluster;
+}
+
+/** Site a has failed after a finished evacuation and restore, as b1 sees it. */
+export function outage() {
+  const cluster = evacuating({ done: 12 });
+  const { status, present } = cluster;
+  Object.assign(status, { node: "b1", site: "b" }).hosts.slice(0, 3).forEach(one => { one.state = "dead"; });
+  const summary = "Site a has been unreachable for 16s. 12 VMs can be recovered, with data up to 42s old.";
+  const problem = `${summary} If it is powered off, run \`lifeboat recover --from a\`. [host-unreachable]`;
+  const vms = peacetime().present.vms.map(vm => ({
+    ...vm, state: "unreachable", level: "bad", keep: null, next_step: { action: "recover it", detail: problem },
+  }));
+  Object.assign(present, {
+    situation: "outage", level: "bad", headline: "Site a is unreachable", summary, vms,
+    causes: [{ level: "bad", problem, vms: vms.map(vm => vm.name) }],
+  });
+  return cluster;
+}
+
+/** Adds what an open VM asks for: points that are so many minutes old, and the consoles of its last test. */
+export function withDetails(cluster, minutes = [1300, 700, 180, 120, 60, 1]) {
+  const [{ id, name }] = cluster.vms;
+  const points = minutes.map(age => ({
+    id, name, host: "b1", time_ms: Date.now() - age * 60_000, quiesced: true, together: false, bytes: 2 ** 24,
+  }));
+  const png = "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mNkYPhfDwAChwGA60e6kgAAAABJRU5ErkJggg==";
+  return {
+    ...cluster,
+    points: { points, unreachable: [] },
+    last_screen: { operation: "op-5c1e09b7", age_ms: 7_260_000, png, serial: "Booting\nlogin:" },
+  };
 }

@@ -9,6 +9,7 @@ import { createInterface } from "node:readline";
 import { after, before } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { chromium } from "playwright-core";
+import { cutOff } from "./layout.js";
 
 const PATIENCE_MS = 90_000;
 let browser;
@@ -18,7 +19,8 @@ before(async () => {
 });
 after(() => browser?.close());
 
-/** Answers from `daemon.cluster` on a control socket, or not at all while `daemon.hung`. */
+/** Answers from `daemon.cluster` on a control socket, or not at all while `daemon.hung`.
+ * It does not know a request that has no entry, and refuses one whose entry is an error. */
 export async function mockDaemon(t, cluster) {
   // Socket paths are limited in length, so TMPDIR may not do.
   const directory = mkdtempSync("/tmp/lifeboat-browser.");
@@ -30,7 +32,10 @@ export async function mockDaemon(t, cluster) {
       while (daemon.hung) await sleep(50);
       const { reports } = daemon.cluster;
       const done = op === "report" ? reports.findLast(one => !id || one.evacuation.id === id) : daemon.cluster[op];
-      client.end(`${JSON.stringify(done ? { done } : { error: `no answer to ${op}` })}\n`);
+      const answer = done === undefined ? { error: `invalid request: unknown variant \`${op}\`` }
+        : done instanceof Error ? { error: done.message }
+        : { done: op === "present" ? { present: done, survival: { Err: "there is no verdict" } } : done };
+      client.end(`${JSON.stringify(answer)}\n`);
     });
   });
   daemon.start = () => once(server.listen(daemon.socket), "listening");
@@ -73,7 +78,7 @@ export async function urlOf(run) {
   return pattern.exec(run.output)[0];
 }
 
-/** Opens a page. `check()` fails on any script error, dialog, or request for anything but the page and its state. */
+/** Opens a page. `check()` fails on any script error, dialog, or request for anything but the page and its JSON. */
 export async function open(t, url) {
   const page = await browser.newPage({ viewport: { width: 1280, height: 900 } });
   t.after(() => page.close());
@@ -83,7 +88,9 @@ export async function open(t, url) {
   page.on("dialog", dialog => faults.push(`dialog: ${dialog.message()}`) && dialog.dismiss());
   page.on("console", message => /Content Security Policy|Error: </.test(message.text()) && faults.push(message.text()));
   page.on("request", request => {
-    if (request.method() !== "GET" || ![url, `${url}state.json`].includes(request.url())) faults.push(request.url());
+    const path = request.url().startsWith(url) ? request.url().slice(url.length) : request.url();
+    const isOwn = /^(state\.json\?view=present|vms\/[\d-]+\/(history|screen)\.json|data:image\/png;.*)?$/.test(path);
+    if (request.method() !== "GET" || !isOwn) faults.push(request.url());
   });
   await page.goto(url);
   const text = async selector => (await page.locator(selector).innerText()).replace(/\s+/g, " ").trim();
@@ -95,9 +102,11 @@ export async function open(t, url) {
     }, expected),
     count: selector => page.locator(selector).count(),
     async check(screenshot) {
-      await page.screenshot({ path: `screenshots/${screenshot}.png`, fullPage: true });
+      await page.screenshot({ path: `screenshots/${screenshot}.png`, fullPage: !await page.locator("dialog[open]").count() });
       assert.deepEqual(faults, []);
       assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), "it scrolls sideways");
+      // The wide tables of the report scroll by themselves.
+      if (!url.startsWith("file:")) assert.deepEqual(await cutOff(page), []);
     },
   };
 }
@@ -106,5 +115,6 @@ export async function open(t, url) {
 export async function dashboard(t, cluster) {
   const daemon = await mockDaemon(t, cluster);
   const web = lifeboat(t, "web", "--listen", "127.0.0.1:0", "--socket", daemon.socket);
-  return { daemon, web, ...await open(t, await urlOf(web)) };
+  const url = await urlOf(web);
+  return { daemon, web, url, ...await open(t, url) };
 }

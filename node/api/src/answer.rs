@@ -93,6 +93,7 @@ answers! {
     Exported(points::Exported),
     Tests(points::Tests),
     Screen(Option<points::Screen>),
+    LastScreen(Option<operations::LastScreen>),
     Services(Vec<points::ServiceInfo>),
     Operations(Vec<operations::OperationInfo>),
     Operation(operations::OperationReport),

@@ -187,7 +187,9 @@ impl StandbyRequest {
             | Self::Points(PointRequest::Points { .. } | PointRequest::Services {})
             | Self::Owners(OwnerRequest::Owners {} | OwnerRequest::Names {})
             | Self::Operations(
-                OperationRequest::Operations {} | OperationRequest::Operation { .. },
+                OperationRequest::Operations {}
+                | OperationRequest::Operation { .. }
+                | OperationRequest::LastScreen { .. },
             ) => Access::Query,
             Self::Owners(OwnerRequest::Permit { .. } | OwnerRequest::HostShutdown {}) => {
                 Access::Hook
@@ -229,6 +231,7 @@ mod tests {
         check(json!({"op": "restore"}), CHANGE);
         check(json!({"op": "restore_away", "dry_run": false}), CHANGE);
         check(json!({"op": "present"}), Access::Query);
+        check(json!({"op": "last_screen", "vm": ""}), Access::Query);
         check(json!({"op": "policy", "vms": ["db"]}), Access::Query);
         check(json!({"op": "policy", "vms": ["db"], "change": {"priority": 1}}), CHANGE);
         check(json!({"op": "plan-removal", "host": "a1", "force": false}), Access::Query);

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    points::Tests,
+    points::{Screen, Tests},
     replicas::{Recoveries, RecoveryInfo},
 };
 use crate::problem::Problem;
@@ -23,8 +23,20 @@ pub enum OperationRequest {
     CancelOperation { id: String },
     /// Gives the operation the request's operator's key. Answer: [`OperationReport`].
     ResumeOperation { id: String },
-    /// Answer: the [`Screen`](super::points::Screen) of a test's copy of a VM, or null.
+    /// Answer: the [`Screen`] of a test's copy of a VM, or null.
     TestScreen { id: String, vm: String },
+    /// Answer: the [`LastScreen`] of the VM with this UUID among the tests of all reachable hosts, or null.
+    LastScreen { vm: String },
+}
+
+/// The consoles of a VM's copy in the newest test that has stored them.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct LastScreen {
+    pub operation: String,
+    /// Since the start of that test.
+    pub age_ms: u64,
+    #[serde(flatten)]
+    pub screen: Screen,
 }
 
 /// The part of a request that asks for the operation's ID instead of its result. An earlier daemon ignores it, and

@@ -62,9 +62,12 @@ impl Daemon {
     async fn connect(&self) -> Result<ControlClient, ClientError> {
         match ControlClient::connect(&self.socket).await {
             Err(denied @ ClientError::Denied(_)) => {
-                ControlClient::connect(&crate::control::read_only_socket(&self.socket))
-                    .await
-                    .or(Err(denied))
+                let socket = crate::control::read_only_socket(&self.socket);
+                ControlClient::connect(&socket).await.map_err(|error| match error {
+                    // A daemon that has crashed has left both of its sockets.
+                    ClientError::NotRunning(_) if socket.exists() => error,
+                    _ => denied,
+                })
             }
             connected => connected,
         }

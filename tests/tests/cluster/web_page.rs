@@ -76,8 +76,21 @@ fn it_shows_what_the_daemon_knows_and_outlives_it() {
             Ok((report["evacuation"]["id"] == *id && arrived == 2).then_some(()))
         })
         .await?;
-        let (status, why) = web.get("/state.json", "example.org")?;
-        ensure!(status.contains("403") && why.contains("IP address"), "{status}: {why}");
+        for path in ["/state.json", "/state.json?view=present"] {
+            until("it has the description of the present", Duration::from_secs(20), async || {
+                let state: Value = serde_json::from_str(&web.get(path, &web.address)?.1)?;
+                let (present, is_moved) =
+                    (&state["present"], |vm: &Value| vm["host"] == "b1" && vm["home"] == "a1");
+                let moved =
+                    present["vms"].as_array().context("no VMs")?.iter().filter(|it| is_moved(it));
+                Ok((present["situation"] == "away" && moved.count() == 2).then_some(()))
+            })
+            .await?;
+        }
+        for path in ["/state.json", "/vms/1/history.json", "/vms/1/screen.json"] {
+            let (status, why) = web.get(path, "example.org")?;
+            ensure!(status.contains("403") && why.contains("IP address"), "{status}: {why}");
+        }
 
         world.cluster_mut().kill_node("a1")?;
         until("it says that the daemon is gone", Duration::from_secs(10), async || {

@@ -213,6 +213,7 @@ Exit status:
 pub(super) const WEB_EXAMPLES: &str = "\
 Examples:
   lifeboat web
+  systemctl enable --now lifeboat-web
   ssh -t -L 7421:127.0.0.1:7421 a1 lifeboat web
   curl -s http://127.0.0.1:7421/state.json | jq .problems
 

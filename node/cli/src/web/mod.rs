@@ -2,26 +2,29 @@
 //!
 //! It is a client of the daemon like any other command, so it stays up while the daemon restarts.
 //!
-//! Invariant: it sends the daemon no request that starts, changes or ends an evacuation.
+//! Invariant: it sends the daemon only requests that the read-only socket accepts.
 
+mod ages;
+mod details;
 mod history;
 mod html;
 mod outlook;
+mod present;
 mod readiness;
 mod replicas;
 mod snapshot;
+mod state;
 
 use std::{
     net::{IpAddr, SocketAddr},
     path::Path,
     sync::Arc,
-    time::{Duration, Instant},
 };
 
 use axum::{
     Router,
     body::Bytes,
-    extract::{Request as HttpRequest, State},
+    extract::{Path as UrlPath, RawQuery, Request as HttpRequest, State},
     http::{StatusCode, header, uri::Authority},
     middleware::{self, Next},
     response::{Html, IntoResponse, Response},
@@ -31,8 +34,6 @@ use serde_json::json;
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
-    sync::Mutex,
-    time::sleep,
 };
 
 use super::{
@@ -41,31 +42,13 @@ use super::{
     failure::Failure,
     output::{print_json_line, remark},
 };
-use crate::api::Request;
-use crate::render::problems::with_codes;
-use history::History;
-use readiness::Readiness;
-use replicas::Standby;
+use crate::{problem::Problem, render::problems::with_codes};
+use details::Part;
 use snapshot::Snapshot;
+use state::Shared;
 
-/// A snapshot is reused for four times as long as it took, within these limits. This bounds the daemon's load,
-/// however many browsers poll.
-const REUSE_MIN: Duration = Duration::from_millis(500);
-const REUSE_MAX: Duration = Duration::from_secs(3);
-/// The pause between two readings of the links.
-const SAMPLE_EVERY: Duration = Duration::from_secs(1);
-
-/// What all requests share.
-#[derive(Debug)]
-struct Shared {
-    daemon: Daemon,
-    started: Instant,
-    history: Mutex<History>,
-    readiness: Readiness,
-    standby: Standby,
-    /// The last `state.json`, and until when it is served.
-    cached: Mutex<Option<(Instant, Bytes)>>,
-}
+/// JSON, or why there is none now.
+type Answer = Result<Bytes, Problem>;
 
 /// A bound port.
 pub(super) struct Server {
@@ -85,24 +68,20 @@ impl Server {
 
     /// Serves the daemon's view until the future is dropped.
     pub(super) async fn serve(self, daemon: Daemon) -> Result<(), Failure> {
-        let shared = Arc::new(Shared {
-            daemon,
-            started: Instant::now(),
-            history: Mutex::default(),
-            readiness: Readiness::default(),
-            standby: Standby::default(),
-            cached: Mutex::default(),
-        });
+        let shared = Arc::new(Shared::new(daemon));
         let policy = format!("{}; connect-src 'self'; frame-ancestors 'none'", html::POLICY);
-        let page = ([(header::CONTENT_SECURITY_POLICY, policy)], Html(html::document(None)));
+        let page = ([(header::CONTENT_SECURITY_POLICY, policy)], Html(html::dashboard()));
         let router = Router::new()
             .route("/", get(page))
             .route("/state.json", get(state))
+            .route("/vms/{id}/history.json", get(|shared, id| vm(shared, id, Part::History)))
+            .route("/vms/{id}/screen.json", get(|shared, id| vm(shared, id, Part::Screen)))
             .layer(middleware::from_fn(refuse_names))
             .with_state(Arc::clone(&shared));
         tokio::select! {
             served = axum::serve(self.listener, router) => served.map_err(Failure::Output),
             () = shared.record_links() => Ok(()),
+            () = shared.record_ages() => Ok(()),
         }
     }
 }
@@ -126,63 +105,32 @@ pub(super) async fn run(daemon: Daemon, args: &WebArgs) -> Result<(), Failure> {
 /// Writes the page of one evacuation, with its data, to a file.
 pub(super) async fn write_report(daemon: &Daemon, id: &str, file: &Path) -> Result<(), Failure> {
     let state = with_codes(&Snapshot::take(daemon, Some(id)).await?);
-    std::fs::write(file, html::document(Some(&state))).map_err(|error| {
+    std::fs::write(file, html::report(&state)).map_err(|error| {
         let file = file.display();
         Failure::other(format!("cannot write {file}: {error}; give --html a writable file"))
     })
 }
 
-impl Shared {
-    fn now_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
-    }
+async fn state(State(shared): State<Arc<Shared>>, RawQuery(query): RawQuery) -> Response {
+    let is_for_page = query.is_some_and(|it| it.split('&').any(|pair| pair == "view=present"));
+    respond(if is_for_page { shared.for_page().await } else { shared.in_full().await })
+}
 
-    /// Runs also while no browser is open, so that the chart is complete when one opens.
-    async fn record_links(&self) {
-        loop {
-            // A failure leaves a gap in the chart. `state.json` reports the cause.
-            if let Ok(status) = self.daemon.ask(&Request::Status).await {
-                self.history.lock().await.record(self.now_ms(), &status);
-            }
-            sleep(SAMPLE_EVERY).await;
-        }
-    }
-
-    async fn state(&self) -> Result<Bytes, Failure> {
-        let mut cached = self.cached.lock().await;
-        let began = Instant::now();
-        if let Some((_, body)) = cached.as_ref().filter(|(until, _)| began < *until) {
-            return Ok(body.clone());
-        }
-        let now_ms = self.now_ms();
-        let snapshot = Snapshot::take(&self.daemon, None).await?;
-        let mut state = with_codes(&snapshot);
-        state["link_history"] = self.history.lock().await.json(now_ms);
-        state["readiness"] = if snapshot.peacetime {
-            self.readiness.poll(&self.daemon, &snapshot.problems)
-        } else {
-            self.readiness.forget();
-            json!(null)
-        };
-        let latest = self.standby.poll(&self.daemon);
-        let standby = latest.as_ref().map(|it| &it.overview);
-        state["standby"] = json!(standby);
-        state["survival"] = json!(latest.as_ref().and_then(|it| it.survival.as_ref()));
-        let of_replicas = standby.map(|it| it.problems()).unwrap_or_default();
-        state["problems"] = json!([snapshot.problems, of_replicas].concat());
-        let body = Bytes::from(state.to_string());
-        let until = Instant::now() + (began.elapsed() * 4).clamp(REUSE_MIN, REUSE_MAX);
-        *cached = Some((until, body.clone()));
-        Ok(body)
+async fn vm(
+    State(shared): State<Arc<Shared>>,
+    UrlPath(id): UrlPath<String>,
+    part: Part,
+) -> Response {
+    match shared.of_vm(&id, part).await {
+        Some(answer) => respond(answer),
+        None => (StatusCode::NOT_FOUND, "no VM has this UUID\n").into_response(),
     }
 }
 
-async fn state(State(shared): State<Arc<Shared>>) -> Response {
-    match shared.state().await {
+fn respond(answer: Answer) -> Response {
+    match answer {
         Ok(body) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
-        Err(failure) => {
-            (StatusCode::SERVICE_UNAVAILABLE, failure.message().to_string()).into_response()
-        }
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, why.to_string()).into_response(),
     }
 }
 

@@ -32,7 +32,7 @@ pub(super) struct Outlook {
     pub(super) level: Level,
     headline: String,
     detail: String,
-    /// Whether the page opens with it rather than with readiness.
+    /// Whether it is active, drains a host, or has just ended.
     pub(super) current: bool,
     partial: bool,
     vms_arrived: usize,

@@ -1,6 +1,6 @@
-//! The latest result of `lifeboat doctor`, for the page.
+//! The latest result of `lifeboat doctor`, for the programs that read `state.json`.
 //!
-//! The checks involve every host and VM, so they run rarely, one at a time, and only while the page is open.
+//! The checks involve every host and VM, so they run rarely, one at a time, and only while one of them asks.
 //!
 //! Invariant: no check starts during an evacuation.
 

@@ -1,6 +1,6 @@
-//! The latest list of replicas and the verdict on the VMs, for the page.
+//! The latest list of replicas and the verdict on the VMs, for the programs that read `state.json`.
 //!
-//! The list involves every host, so it is fetched in the background, and only while the page is open.
+//! The list involves every host, so it is fetched in the background, and only while one of them asks.
 
 use std::{
     sync::{Arc, Mutex},

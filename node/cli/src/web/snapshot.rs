@@ -1,4 +1,4 @@
-//! Collects from the daemon what the page shows.
+//! Collects from the daemon its status, its VMs and the reports of its evacuations.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;

@@ -17,7 +17,7 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::mpsc,
 };
-use tracing::info;
+use tracing::{info, warn};
 
 use super::{
     Daemon, Sources, agreement,
@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     config::{Config, LinkConfig, Source},
-    control::{ControlServer, read_only_socket},
+    control::{ControlError, ControlServer, read_only_socket},
     drivers::{
         background::Background,
         carrier::Carrier,
@@ -46,6 +46,9 @@ use crate::{
     identity::NodeIdentity,
     panics::CrashMark,
 };
+
+/// The group of `lifeboat-web.service`, which the packages create. It is the default of `read_group`.
+const WEB_GROUP: &str = "lifeboat-web";
 
 /// Runs the daemon until it is told to stop.
 ///
@@ -64,10 +67,19 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (control, requests) =
         ControlServer::bind(&config.control_socket(), config.control_group.as_deref())?;
     let access = Source::of(&config)?.0.access;
-    let bind = |group: String| {
-        ControlServer::bind(&read_only_socket(&config.control_socket()), Some(&group))
+    let bind =
+        |group: &str| ControlServer::bind(&read_only_socket(&config.control_socket()), Some(group));
+    let read_only = match &access.read_group {
+        Some(group) => Some(bind(group)?),
+        // Nobody has asked for this one, so the daemon can do without it.
+        None => match bind(WEB_GROUP) {
+            Err(ControlError::NoSuchGroup(_)) => None,
+            bound => {
+                bound.inspect_err(|why| warn!("lifeboat-web.service cannot connect: {why}")).ok()
+            }
+        },
     };
-    let (_read_only, queries) = access.read_group.map(bind).transpose()?.unzip();
+    let (_read_only, queries) = read_only.unzip();
     let (commands, oversight) = Commands::new(access.trust);
     let (journal, incarnation, records) = open_in_time(config.journal_file()).await?;
     // The reserve must be known before the stores are first written. The scan below reports any problem.

@@ -1,8 +1,8 @@
-// Link use per host and the timeline of migrations. Times are milliseconds since the evacuation started.
+// An evacuation's race against its limits, its link use per host, and its timeline.
+// Times are milliseconds since the evacuation started.
 
-import { byId, html, note, put, svg } from "./dom.js";
+import { bar, byId, html, note, put, svg } from "./dom.js";
 import { byName, duration, optional, rate } from "./format.js";
-import { isMigrating } from "./vms.js";
 
 const COLOURS = 8;
 const LEFT = 76;
@@ -19,8 +19,27 @@ const INTERVALS = 120;
  * @type {Map<string, number>} */
 let firstSeen = new Map();
 
-/** @param {State} state @param {EvacuationReport} report */
-export function showCharts(state, report) {
+/** @param {Vm} vm */
+export const isMigrating = vm => ["moving", "switching", "committing"].includes(vm.state);
+
+/** The time needed, the deadline and the battery on one scale. @param {Outlook} outlook @param {Evacuation} one */
+export function race({ time_left_ms: needed, battery }, { deadline_left_ms: deadline }) {
+  const longest = Math.max(needed ?? 0, deadline ?? 0, battery?.left_ms ?? 0);
+  /** @param {string} label @param {number | null} ms @param {string} text @param {string} look */
+  const line = (label, ms, text, look) => html("div", { class: ms === null ? "unset" : look },
+    html("dt", {}, label), html("dd", {}, bar([(ms ?? 0) / longest, look])), html("dd", { class: "value" }, text));
+  /** @param {number | null} ms */
+  const limit = ms => ms !== null && (ms === 0 || ms < (needed ?? 0)) ? "bad" : "limit";
+  const power = battery?.left_ms ?? null;
+  return [
+    line("Time needed", needed, optional(needed, duration, "unknown"), "busy"),
+    line("Until deadline", deadline, deadline === 0 ? "passed" : optional(deadline, duration, "none"), limit(deadline)),
+    line(battery ? `Battery (${battery.host})` : "Battery", power, optional(power, duration, "unknown"), limit(power)),
+  ];
+}
+
+/** @param {Sample[]} history @param {EvacuationReport} report */
+export function showCharts(history, report) {
   const { evacuation: one, arrived, waiting } = report;
   const now = one.age_ms + one.counted_from_ms;
   const active = one.state === "active";
@@ -34,7 +53,7 @@ export function showCharts(state, report) {
   const scale = { width, end, now, deadline, x: ms => LEFT + Math.min(Math.max(ms / end, 0), 1) * (width - LEFT - RIGHT) };
   const hosts = [...new Set([...arrived.map(vm => vm.from), ...waiting.map(vm => vm.host)])].sort(byName);
   const colours = new Map(hosts.map((host, at) => [host, `c${at % COLOURS}`]));
-  showLinkUse(state.link_history ?? [], report, scale, colours);
+  showLinkUse(history, report, scale, colours);
   showTimeline(report, scale, colours);
 }
 

@@ -43,10 +43,10 @@ function patch(old, fresh) {
 
 /** Calls `act` with the value of each button that is clicked inside an element.
  * @param {string} id @param {(value: string) => void} act */
-export function onButton(id, act) {
+export function onButton(id, act, selector = "button") {
   byId(id).addEventListener("click", ({ target }) => {
-    const button = target instanceof Element && target.closest("button");
-    if (button) act(button.value);
+    const button = target instanceof Element && target.closest(selector);
+    if (button instanceof HTMLButtonElement) act(button.value);
   });
 }
 

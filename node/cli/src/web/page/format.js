@@ -30,6 +30,9 @@ export function duration(ms) {
   return [first, first + 1].filter(at => parts[at]).map(at => parts[at] + "dhms"[at]).join(" ");
 }
 
+/** @param {number} seconds */
+export const span = seconds => duration(seconds * 1000);
+
 /** @param {number | null | undefined} value @param {(value: number) => string} format */
 export const optional = (value, format, otherwise = "–") =>
   value === null || value === undefined ? otherwise : format(value);

@@ -1,43 +1,65 @@
-// The parts of state.json that the page reads. Used only by the type check in tests/browser/run.
+// The parts of the JSON that the page and the report read. Used only by the type check in tests/browser/run.
 
 type Level = "bad" | "warning" | "neutral" | "good";
 type Child = Node | string | number | false | null | undefined;
 
-interface State {
-  time: string;
-  problems: string[];
-  status: {
-    node: string; site: string; hosts: Host[]; links: Link[]; evacuations: Evacuation[];
-    data_age_ms?: Record<string, number>; recoveries?: Recovered[]; conflicts?: { name: string; hosts: string[] }[];
-    power?: Record<string, { on_battery: boolean; battery_ms: number | null }>; stranded_vms?: { id: string; name: string }[];
-  };
-  vms: Vm[];
-  report: EvacuationReport | null;
-  other_reports: EvacuationReport[];
-  outlooks: Outlook[];
-  /** These four are absent from the HTML report. */
-  link_history?: Sample[];
-  readiness?: Readiness | null;
-  standby?: Standby | null;
-  survival?: Survival | null;
+interface Status {
+  node: string; site: string; hosts: Host[]; links: Link[]; evacuations: Evacuation[];
+  data_age_ms?: Record<string, number>; recoveries?: Recovered[]; conflicts?: { name: string; hosts: string[] }[];
+  power?: Record<string, { on_battery: boolean; battery_ms: number | null }>; stranded_vms?: { id: string; name: string }[];
 }
 
-interface Standby { replicas: Replica[]; replicas_unknown_on: string[]; evacuation_times: EvacuationTime[] }
-
-interface Replica {
-  name: string; host: string; replica_host: string; every_s: number; state: string; age_s: number | null;
-  overdue: boolean; pending_bytes: number | null; problem: string | null; points: number | null; test_age_s: number | null;
-  last_test?: { outcome: string; age_s: number } | null;
+interface Snapshot {
+  time: string; problems: string[]; status: Status; vms: Vm[]; report: EvacuationReport | null;
+  other_reports: EvacuationReport[]; outlooks: Outlook[];
 }
 
-interface EvacuationTime {
-  site: string; duration_ms: number | null; bytes: number; blocked_vms: number; capacity_assumed: boolean;
-  unknown_hosts: string[];
+/** state.json?view=present */
+interface View {
+  time: string; present: Present; operations: Operation[]; status: Status;
+  migrations: (Snapshot & { link_history: Sample[] }) | null;
 }
+
+interface Present { level: Level; headline: string; summary: string; causes: Cause[]; vms: PresentVm[]; tasks: Task[] }
+
+interface Cause { level: Level; problem: string; vms: string[] }
+
+interface PresentVm {
+  id: string; name: string; host: string; site: string | null; state: string; level: Level; home: string | null;
+  protection: string; replica_host: string | null; data_age_s: number | null; every_s: number | null; target_s: number | null;
+  keep: Record<string, number | null> | null; points: number | null; failover: string | null;
+  last_test: { outcome: string; age_s: number; boot_ms: number | null; reason: string | null } | null;
+  next_step: { action: string; detail: string } | null; commands: { label: string; command: string }[];
+}
+
+interface Task {
+  id: string; kind: string; title: string; state: string; age_ms: number; vms_done: number; vms_total: number | null;
+  time_left_ms: number | null; failure: string | null;
+}
+
+interface Operation { id: string; kind: string; progress: { id: string; finished: boolean; text: string }[] }
+
+/** What an active task is doing with a VM. */
+interface Activity { text: string; look: string; part?: number }
+
+/** One VM in the page's table. */
+interface VmRow extends PresentVm { kind: string; activity?: Activity }
+
+interface Point {
+  time: string; age_s: number; host: string; bytes: number; quiesced: boolean; commands: Record<string, string>;
+}
+
+interface DataAge { ago_s: number; data_age_s: number; target_s: number }
+
+/** vms/ID/history.json */
+interface VmHistory { points: Point[] | null; unreachable: string[]; error: string | null; data_ages: DataAge[] }
+
+/** vms/ID/screen.json */
+interface LastScreen { operation: string; age_ms: number; png: string | null; serial: string }
 
 interface Host {
   name: string; site: string; state: string; hypervisor_up: boolean; takes_arrivals: boolean;
-  lacks: string | null; memory_free_bytes: number; memory_total_bytes: number; runtime_left_ms: number | null;
+  vms_told: boolean; lacks: string | null; memory_free_bytes: number; memory_total_bytes: number; runtime_left_ms: number | null;
   nic_sent_bytes_per_sec: number; nic_received_bytes_per_sec: number; vms_left: number; vms_stuck: number;
 }
 
@@ -89,40 +111,18 @@ interface Sample {
   age_ms: number; duration_ms: number; senders: { link: string; host: string; sent_bytes_per_sec: number }[];
 }
 
-interface Finding { code: string; blocks: boolean; problem: string; fix: string }
-interface Checked { name: string; ready: boolean; findings: Finding[] }
-interface Diagnosis { ready: boolean; hosts: Checked[]; vms: (Checked & { id: string })[] }
-interface Readiness { age_ms: number | null; error: string | null; diagnosis: Diagnosis | null }
-
-/** The top of the page, for an evacuation or for readiness. */
+/** The top of the report. */
 interface Summary {
   level: Level; headline: string; detail: string; subject: string;
   progress?: Element; tiles: Element[]; race: Element[];
-  risksTitle: string; risks: { name: string; why: string }[]; noRisks: string;
+  risks: { name: string; why: string }[];
   problems: Problem[];
 }
 
-interface Problem { what: string; step: string; code: string; warning?: boolean }
+interface Problem { what: string; step: string; code: string }
 
-/** One VM in the table. */
+/** One VM in the report's table. */
 interface Row {
   name: string; id: string; kind: string; label: string; host: string; group: string; detail: string;
   priority?: number; memory?: number; progress?: number;
 }
-
-type SurvivalLevel = "good" | "accepted" | "warning" | "unknown" | "bad";
-
-interface SiteFate { level: SurvivalLevel; surviving_vms: number; data_loss_s: number | null; time_to_service_ms: number | null }
-
-interface SiteSurvival { site: string; vms: number; power_failure: SiteFate; site_loss: SiteFate }
-
-interface Fate {
-  level: SurvivalLevel; outcome: "migrates" | "restarts" | "recovers" | "lost" | "unknown"; to: string | null;
-  data_loss_s: number | null; time_to_service_ms: number | null; problem: string | null;
-}
-
-interface VmSurvival {
-  name: string; host: string; power_failure: Fate; site_loss: Fate; last_test: { outcome: string; age_s: number } | null;
-}
-
-interface Survival { sites: SiteSurvival[]; vms: VmSurvival[] }

@@ -89,6 +89,7 @@ impl From<&Request> for Need {
             | R::Names { .. }
             | R::Confirm { .. }
             | R::IsRecovering { .. }
+            | R::LastScreen { .. }
             | R::Claim {}
             | R::Withdraw {}
             | R::Claims {} => Self::Nothing,

@@ -95,6 +95,9 @@ impl Components {
             Request::KeepInstance { vm } => json!(recovery.keep_instance(vm).await?),
             Request::IsRecovering { vm } => json!(recovery.is_recovering(convert::vm_id(vm)).await),
             Request::Operations => json!(recovery.operations().own()),
+            Request::LastScreen { vm } => {
+                json!(recovery.operations().own_screen(vm).await.map_err(RequestError::failed)?)
+            }
             Request::Returns => {
                 let all = local.reachable_since().into_iter();
                 json!(BTreeMap::from_iter(all.map(|(host, at)| (host, milliseconds(at.elapsed())))))

@@ -135,6 +135,10 @@ pub(crate) enum Request {
     },
     /// Response: the operations of that host's daemon, as its control socket lists them.
     Operations,
+    /// Response: the VM's consoles in the newest test that this host has carried out, if any.
+    LastScreen {
+        vm: VmId,
+    },
     /// Response: the milliseconds since each host last became reachable, if that daemon has seen it do so.
     Returns,
     /// Response: whether that host is recovering the VM, or owns it by a recovery.

@@ -8,6 +8,7 @@ pub(super) mod record;
 pub(crate) mod store;
 
 use std::{
+    collections::BTreeSet,
     future::poll_fn,
     sync::{Arc, Mutex},
     task::Poll,
@@ -15,6 +16,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use lifeboat_hypervisor::VmId;
 use lifeboat_protocol::{Node, codes::Code, output::NoticeKind};
 use tokio::{
     task::{JoinSet, spawn_blocking},
@@ -30,7 +32,7 @@ use super::{drill, recover};
 use crate::{
     api::{
         answer::{Answer, Refusal},
-        operations::{ID_PREFIX, Kind, OperationInfo, OperationRequest, State},
+        operations::{ID_PREFIX, Kind, LastScreen, OperationInfo, OperationRequest, State},
     },
     config::Config,
     drivers::{
@@ -50,6 +52,8 @@ use crate::{
 const REMEMBERED: usize = 32;
 /// Enough for a round trip to another site. `status` waits for it.
 const LISTED_WITHIN: Duration = Duration::from_millis(700);
+/// A screenshot may have some megabytes.
+const SCREEN_WITHIN: Duration = Duration::from_secs(4);
 /// For the other hosts to hear a restarted daemon, and to tell it of new owners.
 const HEARD_AFTER: Duration = Duration::from_secs(3);
 const SHORTEST_PREFIX: usize = ID_PREFIX.len() + 4;
@@ -229,6 +233,34 @@ impl Operations {
         all
     }
 
+    pub(crate) async fn own_screen(&self, vm: VmId) -> anyhow::Result<Option<LastScreen>> {
+        let all = lock(&self.all).clone();
+        for it in all.iter().rev() {
+            if let Some(screen) = it.screen(vm).await? {
+                return Ok(Some(LastScreen { operation: it.id(), age_ms: it.age_ms(), screen }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// A screen stays on the host that took the test's command. A host of an earlier release gives none.
+    async fn last_screen(
+        &self,
+        client: &Client,
+        seen: &Snapshot,
+        vm: VmId,
+    ) -> anyhow::Result<Option<LastScreen>> {
+        let (all, _) = self.list(client, seen).await;
+        let tests = all.iter().filter(|it| it.kind == Kind::Test && it.host != seen.me);
+        let hosts = BTreeSet::from_iter(tests.map(|it| &it.host));
+        let asked = hosts.into_iter().map(|host| {
+            ask::<Option<LastScreen>>(client, host, Request::LastScreen { vm }, SCREEN_WITHIN)
+        });
+        let others = join_all(asked).await.into_iter().filter_map(|it| it.ok().flatten());
+        let own = self.own_screen(vm).await?;
+        Ok(others.chain(own).min_by_key(|it| it.age_ms))
+    }
+
     async fn find(
         &self,
         client: &Client,
@@ -273,6 +305,11 @@ impl Operations {
             OperationRequest::TestScreen { id, vm } => {
                 let vm = vm.parse().map_err(|_| Refusal::wrong("give the VM's UUID"))?;
                 let screen = self.find(client, seen, &id).await?.screen(vm).await;
+                return Ok(screen.map_err(Refusal::not_now)?.into());
+            }
+            OperationRequest::LastScreen { vm } => {
+                let vm = vm.parse().map_err(|_| Refusal::wrong("give the VM's UUID"))?;
+                let screen = self.last_screen(client, seen, vm).await;
                 return Ok(screen.map_err(Refusal::not_now)?.into());
             }
             OperationRequest::CancelOperation { id } => {

@@ -1,11 +1,11 @@
-// The table of VMs: one row per VM, filtered, sorted and shown a page at a time.
+// The report's table of VMs: what the evacuation did with each.
 
-import { badge, bar, byId, html, note, onButton, put, table, toggle } from "./dom.js";
-import { byName, count, duration, optional, size } from "./format.js";
-import { findingsText } from "./readiness.js";
-import { recoveredFrom } from "./recoveries.js";
+import { isMigrating } from "../charts.js";
+import { badge, bar, html, onButton, table } from "../dom.js";
+import { byName, duration, optional, size } from "../format.js";
+import { listing } from "../listing.js";
+import { recoveredFrom } from "./tables.js";
 
-const PAGE_ROWS = 50;
 /** The kinds of rows in their default order, each with its title and CSS class. */
 const KINDS = new Map([
   ["risk", ["At risk", "bad"]],
@@ -13,7 +13,6 @@ const KINDS = new Map([
   ["waiting", ["Waiting", "neutral"]],
   ["recovered", ["Recovered", "warning"]],
   ["arrived", ["Arrived", "good"]],
-  ["ready", ["Ready", "good"]],
   ["other", ["Other", "neutral"]],
 ]);
 const RANKS = new Map([...KINDS.keys()].map((kind, at) => [kind, at]));
@@ -26,12 +25,6 @@ const ORDERS = {
   Group: (one, other) => Number(!one.group) - Number(!other.group) || byName(one.group, other.group),
   Memory: (one, other) => (other.memory ?? 0) - (one.memory ?? 0),
 };
-
-const listing = { rows: /** @type {Row[]} */ ([]), kind: "", order: "State", direction: 1, page: 0, printing: false };
-const search = /** @type {HTMLInputElement} */ (byId("search"));
-
-/** @param {Vm} vm */
-export const isMigrating = vm => ["moving", "switching", "committing"].includes(vm.state);
 
 /** Merges the entries of a VM that several hosts list. @param {Vm[]} vms @returns {Map<string, Row>} */
 function baseRows(vms) {
@@ -95,71 +88,19 @@ export function evacuationRows(vms, outlook, { evacuation, arrived, waiting, rec
   return [...rows.values()];
 }
 
-/** @param {Vm[]} vms @param {Diagnosis | null} diagnosis */
-export function readinessRows(vms, diagnosis) {
-  const rows = baseRows(vms);
-  for (const vm of diagnosis?.vms ?? []) {
-    const row = rows.get(vm.id);
-    if (!row || row.label === "unreachable") continue;
-    const [kind, label] = vm.ready ? ["ready", "ready"] : ["risk", "not ready"];
-    Object.assign(row, { kind, label, detail: findingsText(vm) });
-  }
-  return [...rows.values()];
-}
-
-/** @param {Row[]} rows */
-export function showVms(rows = listing.rows) {
-  listing.rows = rows;
-  const words = search.value.toLowerCase().split(/\s+/).filter(Boolean);
-  const found = rows.filter(({ name, id, host, group, label, detail }) => {
-    const text = `${name} ${host} ${group} ${label} ${detail}`.toLowerCase();
-    // A short word would match many UUIDs by chance.
-    return words.every(word => text.includes(word) || (word.length >= 8 && id.startsWith(word)));
-  });
-  put("kinds", toggle("", !listing.kind, `All ${count(found.length)}`), ...[...KINDS].map(([kind, [title]]) => {
-    const [matches, chosen] = [found.filter(row => row.kind === kind).length, listing.kind === kind];
-    return (matches > 0 || chosen) && toggle(kind, chosen, `${title} ${count(matches)}`);
-  }));
-  const shown = found.filter(row => !listing.kind || row.kind === listing.kind)
-    .sort((one, other) => listing.direction * ORDERS[listing.order](one, other) || ORDERS.VM(one, other));
-  const pages = Math.max(Math.ceil(shown.length / PAGE_ROWS), 1);
-  listing.page = Math.min(listing.page, pages - 1);
-  const first = listing.page * PAGE_ROWS;
-  const visible = listing.printing ? shown : shown.slice(first, first + PAGE_ROWS);
-
-  /** @param {string} title @returns {Child} */
-  const head = title => html("button", { value: title }, title,
-    listing.order === title && (listing.direction > 0 ? " ▾" : " ▴"));
-  put("vms", !shown.length ? note(rows.length ? "No VM matches." : "No host has reported any VMs.") : table([
+export const vmList = listing({
+  kinds: [...KINDS].map(([kind, [title]]) => [kind, title]),
+  orders: ORDERS,
+  order: "State",
+  text: ({ name, host, group, label, detail }) => `${name} ${host} ${group} ${label} ${detail}`,
+  draw: (rows, head) => table([
     [head("VM"), "name"], [head("State")], [head("Host")], [head("Priority"), "number"], [head("Group")],
     [head("Memory"), "number"], ["Details", "text"],
-  ], visible.map(row => [
+  ], rows.map(row => [
     html("span", { title: row.id }, row.name), badge(KINDS.get(row.kind)?.[1] ?? "", row.label), row.host,
     row.priority ?? "–", row.group || "–", optional(row.memory, size),
     html("span", {}, row.progress !== undefined && bar([row.progress, "busy"]), row.detail),
-  ])));
-  /** @param {string} text @param {number} page */
-  const turn = (text, page) => html("button", { value: page, ...(page < 0 || page >= pages ? { disabled: "" } : {}) }, text);
-  put("pager", ...(pages === 1 ? [] : [
-    html("span", {}, `${count(first + 1)}–${count(first + visible.length)} of ${count(shown.length)}`),
-    turn("Previous", listing.page - 1), turn("Next", listing.page + 1),
-  ]));
-}
-
-/** @param {Partial<typeof listing>} change */
-function relist(change) {
-  Object.assign(listing, { page: 0 }, change);
-  showVms();
-}
-
-search.addEventListener("input", () => relist({}));
-onButton("kinds", kind => relist({ kind }));
-onButton("pager", page => relist({ page: Number(page) }));
-onButton("vms", order => relist({ order, direction: order === listing.order ? -listing.direction : 1 }));
-onButton("risks", kind => {
-  search.value = "";
-  relist({ kind });
-  search.scrollIntoView();
+  ])),
 });
-addEventListener("beforeprint", () => relist({ printing: true }));
-addEventListener("afterprint", () => relist({ printing: false }));
+
+onButton("risks", vmList.choose);

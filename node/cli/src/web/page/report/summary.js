@@ -1,19 +1,20 @@
-// The top of the page: the verdict, the figures behind it, VMs at risk and problems.
+// The top of the report: the verdict, the figures behind it, VMs at risk and problems.
 
-import { bar, byId, html, note, put } from "./dom.js";
-import { count, duration, optional, parseProblem, size } from "./format.js";
+import { race } from "../charts.js";
+import { bar, byId, html, note, put } from "../dom.js";
+import { count, duration, optional, parseProblem, size } from "../format.js";
 
 const RISKS_SHOWN = 5;
 const PROBLEMS_SHOWN = 100;
 
 /** @param {string} label @param {string} value @param {string} hint */
-export const tile = (label, value, hint, look = "") => html("div", { class: `tile ${look}` },
+const tile = (label, value, hint, look = "") => html("div", { class: `tile ${look}` },
   html("dt", {}, label), html("dd", { class: "value" }, value), html("dd", { class: "note" }, hint));
 
 /** @param {Evacuation} one */
 export const route = one => `${one.from.join(", ")} → ${one.to.join(", ")}`;
 
-/** @param {State} state @param {Outlook} outlook @param {EvacuationReport} report @returns {Summary} */
+/** @param {Snapshot} state @param {Outlook} outlook @param {EvacuationReport} report @returns {Summary} */
 export function evacuationSummary(state, outlook, report) {
   const { evacuation: one, measures } = report;
   const { vms_arrived: arrived, vms_remaining: remaining, vms_total: total, at_risk: risks } = outlook;
@@ -54,16 +55,14 @@ export function evacuationSummary(state, outlook, report) {
     progress: bar([(arrived - unsafe) / total, "good"], [outlook.vms_recovered / total, "warning"], [risks.length / total, "bad"]),
     tiles,
     race: active ? race(outlook, one) : [],
-    risksTitle: "VMs at risk",
     risks,
-    noRisks: "None known.",
     problems: [...state.problems, ...outlook.problems].map(parseProblem),
   };
 }
 
 /**
  * An outage at any site overrides a verdict that does not already reflect it.
- * @param {State} state @param {Summary} summary @param {boolean} evacuating @returns {Summary}
+ * @param {Snapshot} state @param {Summary} summary @param {boolean} evacuating @returns {Summary}
  */
 export function withOutage({ status }, summary, evacuating) {
   const stranded = status.stranded_vms?.length;
@@ -75,47 +74,31 @@ export function withOutage({ status }, summary, evacuating) {
     : { ...summary, level: "bad", headline: "On battery", detail: `Mains has failed at site ${[...sites].join(", ")}.` };
 }
 
-/** The time needed, the deadline and the battery on one scale. @param {Outlook} outlook @param {Evacuation} one */
-function race({ time_left_ms: needed, battery }, { deadline_left_ms: deadline }) {
-  const longest = Math.max(needed ?? 0, deadline ?? 0, battery?.left_ms ?? 0);
-  /** @param {string} label @param {number | null} ms @param {string} text @param {string} look */
-  const line = (label, ms, text, look) => html("div", { class: ms === null ? "unset" : look },
-    html("dt", {}, label), html("dd", {}, bar([(ms ?? 0) / longest, look])), html("dd", { class: "value" }, text));
-  /** @param {number | null} ms */
-  const limit = ms => ms !== null && (ms === 0 || ms < (needed ?? 0)) ? "bad" : "limit";
-  const power = battery?.left_ms ?? null;
-  return [
-    line("Time needed", needed, optional(needed, duration, "unknown"), "busy"),
-    line("Until deadline", deadline, deadline === 0 ? "passed" : optional(deadline, duration, "none"), limit(deadline)),
-    line(battery ? `Battery (${battery.host})` : "Battery", power, optional(power, duration, "unknown"), limit(power)),
-  ];
-}
-
 /** @param {Problem} problem */
-function problemItem({ what, step, code, warning }) {
+function problemItem({ what, step, code }) {
   const parts = step.split(/`((?:lifeboat|virsh|systemctl|journalctl) [^`]*)`/);
-  return html("li", { class: warning ? "warning" : "bad" },
+  return html("li", { class: "bad" },
     html("p", {}, what, " ", code && html("small", {}, code)),
     step && html("p", { class: "step" }, html("b", {}, "Next: "),
       ...parts.map((part, at) => at % 2 ? html("code", {}, part) : part)));
 }
 
-/** @param {Summary} summary @param {boolean} stale */
-export function showSummary(summary, stale) {
+/** @param {Summary} summary */
+export function showSummary(summary) {
   const { level, headline, detail, risks, problems } = summary;
-  byId("verdict").className = `card ${stale ? "neutral" : level}`;
-  put("headline", stale ? "No current data" : headline);
-  put("detail", stale ? `Last known: ${headline}. ${detail}` : detail);
+  byId("verdict").className = `card ${level}`;
+  put("headline", headline);
+  put("detail", detail);
   document.title = `${byId("headline").textContent} · lifeboat`;
   put("subject", summary.subject);
   put("progress", summary.progress);
   put("tiles", ...summary.tiles);
   put("race", ...summary.race);
 
-  put("risks-title", summary.risksTitle, risks.length > 0 && ` (${count(risks.length)})`);
+  put("risks-title", "VMs at risk", risks.length > 0 && ` (${count(risks.length)})`);
   const items = risks.slice(0, RISKS_SHOWN).map(({ name, why }) =>
     html("li", { class: "bad" }, html("b", {}, name), " ", why));
-  put("risks", items.length ? html("ul", {}, ...items) : note(summary.noRisks),
+  put("risks", items.length ? html("ul", {}, ...items) : note("None known."),
     risks.length > RISKS_SHOWN && html("button", { value: "risk" }, `Show all ${count(risks.length)}`));
 
   put("problems-title", "Problems", problems.length > 0 && ` (${count(problems.length)})`);
