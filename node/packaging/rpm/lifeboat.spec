@@ -26,12 +26,13 @@ if [ -d /run/systemd/system ]; then
     systemd-sysusers lifeboat.conf || :
     systemctl daemon-reload || :
     # The carrier and the lease guard keep running, and the new daemon adopts them.
-    systemctl try-restart lifeboat.service lifeboat-arbiter.service || :
+    systemctl try-restart lifeboat.service lifeboat-arbiter.service lifeboat-web.service || :
 fi
 
 %preun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
     systemctl disable --now lifeboat-test.timer || :
+    systemctl disable --now lifeboat-web.service || :
     systemctl disable --now lifeboat-arbiter.service || :
     systemctl disable --now lifeboat.service || :
     if [ -e /etc/lifeboat/lifeboat.toml ]; then /usr/bin/lifeboat carrier --stop >/dev/null || :; fi
