@@ -111,7 +111,7 @@ export function outage() {
   const { status, present } = cluster;
   Object.assign(status, { node: "b1", site: "b" }).hosts.slice(0, 3).forEach(one => { one.state = "dead"; });
   const summary = "Site a has been unreachable for 16s. 12 VMs can be recovered, with data up to 42s old.";
-  const problem = `${summary} If it is powered off, run \`lifeboat recover --from a\`. [host-unreachable]`;
+  const problem = "Site a has been unreachable for 16s. If it is powered off, run `lifeboat recover --from a`. [host-unreachable]";
   const vms = peacetime().present.vms.map(vm => ({
     ...vm, state: "unreachable", level: "bad", keep: null, next_step: { action: "recover it", detail: problem },
   }));

@@ -20,11 +20,10 @@ export function sentence(text) {
   return parts.map((part, at) => at % 2 ? command(part) : part);
 }
 
-/** The same for a problem, which ends with its code. `said` stands on the page already, and is not repeated.
- * @param {string} problem */
-export function problemText(problem, said = "") {
+/** The same for a problem, which ends with its code. @param {string} problem */
+export function problemText(problem) {
   const [tag = "", code] = / \[([a-z-]+)\]$/.exec(problem) ?? [];
-  const text = problem.slice(said && problem.startsWith(`${said} `) ? said.length + 1 : 0, problem.length - tag.length);
+  const text = problem.slice(0, problem.length - tag.length);
   return html("p", {}, ...sentence(text), code && " ", code && html("small", { class: "code" }, code));
 }
 

@@ -8,7 +8,7 @@ import { counter } from "./progress.js";
 
 const NAMES_SHOWN = 8;
 const ENTRIES_SHOWN = 100;
-const TASK_LOOKS = new Map([["active", "busy"], ["stalled", "warning"], ["done", "good"], ["failed", "bad"]]);
+const TASK_LOOKS = new Map([["active", "busy"], ["stalled", "warning"], ["done", "good"], ["restored", "good"], ["failed", "bad"]]);
 
 /** @param {Present} present @param {boolean} stale */
 export function showHeadline({ level, headline, summary }, stale) {
@@ -25,11 +25,11 @@ function someNames(names) {
 }
 
 /** @param {Present} present */
-export function showProblems({ causes, summary }) {
+export function showProblems({ causes }) {
   byId("problems-card").hidden = !causes.length;
   put("problems-title", causes.length === 1 ? "1 problem" : `${count(causes.length)} problems`);
   put("problems", ...causes.slice(0, ENTRIES_SHOWN).map(({ level, problem, vms }) =>
-    html("div", { class: `problem ${level}` }, problemText(problem, summary), vms.length > 0 && note(someNames(vms)))),
+    html("div", { class: `problem ${level}` }, problemText(problem), vms.length > 0 && note(someNames(vms)))),
   causes.length > ENTRIES_SHOWN && note("lifeboat status lists the others."));
 }
 
