@@ -131,13 +131,13 @@ shows b1 '#vm-screen pre' 'BOOT|COMMIT'
 expect_below "an empty screenshot's width" 0 "$(page b1 image)"
 page_does b1 close
 
-hold_boot web
+lab wan set --rate 3mbit
 start_evacuation
-await_held_boot web
-eventually shows b1 '#work .heading' '^Evacuation from A to B 1 of 2 VMs$'
-stage evacuating migrating running migrating
+stage evacuating migrating migrating running
+shows b1 '#work .heading' '^Evacuation from A to B 0 of 2 VMs$'
+eventually shows b1 '#vms td.next' '^moving to b1, .* to send \| queued$'
 shows b1 '#charts:visible h2' 'Link use per host'
-allow_boot web
+lab wan set --rate 400mbit
 lifeboat report --follow
 stage away away running running
 shows b1 '#detail .command code' '^lifeboat restore --all$'
@@ -156,14 +156,16 @@ shows b1 '#vms td.next' '^recover it \| recover it$'
 is_idle
 opened_shows db '#vm-commands code' 'lifeboat recover db --from a1' '#vm-points code' 'lifeboat recover db --test --at'
 
-hold_boot web
+hold b1 define
 eventually can_recover b1 a1
 operation=$(lifeboat_at b1 recover --from A --source-is-off --detach --json | jq -er .operation)
-await_held_boot web
+await_held b1 define
+let_one_pass b1 define
+await_held b1 define
 eventually shows b1 '#work .heading' '^Recovery on b1 1 of 2 VMs$'
 stage recovering recovering running recovering
 shows b1 '#vms tr:has(.state .busy) .next' '^recovering on b1$'
-allow_boot web
+release b1 define
 lifeboat_at b1 report "$operation" --follow
 stage recovered recovered running running
 shows b1 '#detail' '^2 VMs were recovered at site B, and lost up to '
