@@ -80,26 +80,26 @@ describe("the dashboard", { concurrency: 3 }, () => {
     await check("outage");
 
     const { present } = daemon.cluster;
-    const running = task({ id: "op-1", kind: "recovery", title: "Recovery on b1", state: "active", age_ms: 9000, vms_done: 3 });
+    const running = task({ id: "op-1", kind: "recovery", title: "Recovery", state: "active", age_ms: 9000, vms_done: 3 });
     const { id, name } = Object.assign(present.vms[3], { state: "recovering" });
     daemon.cluster.operations = [{
       id: "op-1", host: "b1", kind: "recover", command: "recover", state: "active", age_ms: 9000, vms_total: 12, vms_finished: 3,
       needs_key: false, progress: [{ id, name, finished: false, text: "booted on b1, and awaiting its check" }],
     }];
     present.tasks.unshift(running);
-    await shows("#work", "Recovery on b1 3 of 12 VMs");
+    await shows("#work", "Recovery 3 of 12 VMs");
     await shows("#vms tbody tr:first-child", /^vm-4 a1 recovering .* booted on b1, and awaiting its check$/);
     assert.match(await page.getAttribute("#work .bar i", "style"), /width:25/);
     await check("recovering");
     await checkNarrow(view, "recovering-narrow");
     assert.ok(await page.locator(`${row("vm-1")} .next`).isVisible());
 
-    Object.assign(running, { kind: "test", title: "Test recovery on b1", vms_total: null });
+    Object.assign(running, { kind: "test", title: "Test recovery", vms_total: null });
     daemon.cluster.operations[0].kind = "test";
-    await shows("#work", "Test recovery on b1 3 of – VMs");
+    await shows("#work", "Test recovery 3 of – VMs");
     await shows(`${row("vm-4")} .next`, /^test: booted/);
     Object.assign(running, { state: "failed", vms_total: 12, failure: "1 VM did not pass; see `lifeboat report op-1` [test-failed]" });
-    await shows("#tasks tbody tr:first-child", /^Test recovery on b1 op-1 1 VM did not pass; .* failed 3 of 12 9s ago$/);
+    await shows("#tasks tbody tr:first-child", /^Test recovery op-1 1 VM did not pass; .* failed 3 of 12 9s ago$/);
     assert.equal(await count("#work:visible"), 0);
     await check("failed-narrow");
   });

@@ -119,12 +119,12 @@ opened_shows db '#vm-points code' "^$times\$" '#vm-ages .legend' 'target, 2h 1m'
 hold_boot lifeboat-test-web
 operation=$(lifeboat recover --test --detach --json | jq -er .operation)
 await_held_boot lifeboat-test-web
-eventually shows b1 '#work .heading' '^Test recovery on a1 1 of 2 VMs$'
+eventually shows b1 '#work .heading' '^Test recovery 1 of 2 VMs$'
 eventually shows b1 '#vms .next .busy' '^test: booting a copy on b1$'
 allow_boot lifeboat-test-web
 lifeboat report "$operation" --follow
 stage tested prepared running running
-shows b1 '#tasks tbody tr' '^Test recovery on a1 op-[0-9a-f]+ done 2 of 2 '
+shows b1 '#tasks tbody tr' '^Test recovery op-[0-9a-f]+ done 2 of 2 '
 page_does b1 open db
 shows b1 '#vm-test' '^passed .* ago'
 shows b1 '#vm-screen pre' 'BOOT|COMMIT'
@@ -162,14 +162,14 @@ operation=$(lifeboat_at b1 recover --from A --source-is-off --detach --json | jq
 await_held b1 define
 let_one_pass b1 define
 await_held b1 define
-eventually shows b1 '#work .heading' '^Recovery on b1 1 of 2 VMs$'
+eventually shows b1 '#work .heading' '^Recovery 1 of 2 VMs$'
 stage recovering recovering running recovering
 shows b1 '#vms tr:has(.state .busy) .next' '^recovering on b1$'
 release b1 define
 lifeboat_at b1 report "$operation" --follow
 stage recovered recovered running running
 shows b1 '#detail' '^2 VMs were recovered at site B, and lost up to '
-shows b1 '#tasks tbody tr' '^Recovery on b1 op-[0-9a-f]+ done 2 of 2 '
+shows b1 '#tasks tbody tr' '^Recovery op-[0-9a-f]+ done 2 of 2 '
 is_idle
 
 lab power-on a1
