@@ -410,7 +410,9 @@ mod tests {
 
     #[test]
     fn the_example_is_off_until_it_is_uncommented() {
-        assert_eq!(load(EXAMPLE).unwrap(), ServiceSettings::default());
+        let mut off = ServiceSettings::default();
+        off.protect.host = "a1".into();
+        assert_eq!(load(EXAMPLE).unwrap(), off);
         let lines = EXAMPLE.lines().filter(|line| line.starts_with("# [") || line.contains(" = "));
         let settings = load(&lines.map(|line| &line[2..]).collect::<Vec<_>>().join("\n")).unwrap();
         let after = Duration::from_secs(120);

@@ -99,4 +99,11 @@ expect_equal 'kept disks of db' "$(kept_file db)" "$IMAGES/db.qcow2.lifeboat-kep
 expect_output 'Removed 1 kept disk' lifeboat kept --remove --yes 'd*'
 expect_exit 1 kept_file db
 expect_protected a1 db b1 7
-selects db '.replicas[]' unprotect 'd*'
+eventually says a1 replicas 'any(.replicas[]; .name == "web1" and .host == "a1")'
+selects web1 '.replicas[]' unprotect '*1' --yes
+
+echo "== a pattern releases the VMs that are held"
+blackout b1 a1
+boot_host a1
+eventually is_fenced a1 db '[Hh]eld'
+lifeboat unfence 'd*' --yes --not-held --json | jq -e '.released == ["db"]'

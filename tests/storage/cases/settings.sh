@@ -28,6 +28,9 @@ local_vm a2 db
 eventually says a1 replicas '.replicas[0] | .name == "db" and .age_s != null'
 signed a1 config set site.A.protect.every=2h
 eventually says a1 replicas '.replicas[0].every_s == 7200'
+image a2 "$IMAGES/db.qcow2.lifeboat-kept-1"
+expect_refusal --operator-key lifeboat kept --remove db --yes
+expect_output 'Removed 1 kept disk' signed b1 kept --remove db --yes
 lifeboat unprotect db --yes
 eventually says a1 replicas '.replicas == []'
 for host in a1 b2; do eventually logs $host 'root on a1 requested `unprotect'; done

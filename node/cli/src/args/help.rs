@@ -138,7 +138,7 @@ pub(super) const EVACUATE_EXAMPLES: &str = "\
 Examples:
   lifeboat evacuate --from a --to b --deadline 20m
   lifeboat evacuate --from a1,a2 --to b --yes --detach
-  lifeboat evacuate --from a --to b --vm 'web*' --exclude web3
+  lifeboat evacuate 'web*' --to b --exclude web3
   lifeboat evacuate --from a1 --to a
   lifeboat evacuate --from a --to b --yes --json >evacuation.jsonl
 
