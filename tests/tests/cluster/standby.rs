@@ -138,7 +138,7 @@ fn recovering(plan: &'static [(&str, &str)]) -> Mock {
 #[test]
 fn recover_needs_the_word_off() {
     let mock = recovering(&[("web", "planned"), ("db", "elsewhere")]);
-    let plan = ["web a1 b1 50 1m 30s planned", "warning: web: no agent"];
+    let plan = ["web a1 b1 50 1m 30s planned", "warning: no agent", "2 VMs: web, db"];
     check(&mock.run("recover --from a --dry-run --source-is-off"), 0, &plan);
     check(&mock.run("recover --from a"), 2, &["--source-is-off"]);
     check(&mock.run("recover --from a --yes"), 2, &[]);
