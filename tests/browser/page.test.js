@@ -132,6 +132,9 @@ describe("the dashboard", { concurrency: 3 }, () => {
     await shows("#vm-points li:first-child code", /^lifeboat recover vm-1 --from a1 --at /);
     await page.keyboard.press("Escape");
     await until(() => page.evaluate(() => document.activeElement.textContent), "vm-1");
+    daemon.cluster.present.vms[2].level = "bad";
+    await shows("#vms tbody tr:first-child", /^vm-3 /);
+    assert.equal(await page.evaluate(() => document.activeElement.textContent), "vm-1");
 
     daemon.cluster.points = new Error("b1 cannot list its points");
     daemon.cluster.last_screen.png = btoa("<svg xmlns='http://www.w3.org/2000/svg'/>");

@@ -131,11 +131,12 @@ shows b1 '#vm-screen pre' 'BOOT|COMMIT'
 expect_below "an empty screenshot's width" 0 "$(page b1 image)"
 page_does b1 close
 
+# On this link, the migration cannot end.
 lab wan set --rate 3mbit
-start_evacuation
+lifeboat evacuate --from A --to B --vm db --yes --detach
 stage evacuating migrating migrating running
-shows b1 '#work .heading' '^Evacuation from A to B 0 of 2 VMs$'
-eventually shows b1 '#vms td.next' '^moving to b1, .* to send \| queued$'
+shows b1 '#work .heading' '^Evacuation from A to B 0 of 1 VM$'
+eventually shows b1 '#vms tr:has(.next .bar) .name' '^db$'
 shows b1 '#charts:visible h2' 'Link use per host'
 lab wan set --rate 400mbit
 lifeboat report --follow

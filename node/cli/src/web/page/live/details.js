@@ -4,7 +4,7 @@ import { byId, html, note, onButton, put, toggle } from "../dom.js";
 import { duration, optional, size, span } from "../format.js";
 import { command, problemText } from "./commands.js";
 import { ageChart, pointLine } from "./plots.js";
-import { dataAge, lastTest, retention, stateBadge } from "./table.js";
+import { dataAge, focusVm, lastTest, retention, stateBadge } from "./table.js";
 
 const HISTORY_EVERY_MS = 5000;
 /** A screenshot is large, and changes only with a test. */
@@ -70,7 +70,7 @@ function showPoints(history) {
 /** @param {PresentVm} vm @param {Fetched<LastScreen | null>} screen */
 function showTest(vm, screen) {
   const { last_test: test } = vm;
-  put("vm-test", !test ? note(vm.points === null ? "No test is known." : "It has never been tested.") : html("p", {},
+  put("vm-test", !test ? note(vm.points === null ? "No test is known." : "Its present replica has never been tested.") : html("p", {},
     lastTest(vm), optional(test.boot_ms, ms => `. Its copy was ready after ${duration(ms)}.`, ""), test.reason && ` ${test.reason}`));
   const last = screen.value;
   put("vm-screen", test && (last === undefined ? missing(screen)
@@ -136,7 +136,6 @@ onButton("vm-actions", chosen => {
 byId("vm-close").addEventListener("click", () => dialog.close());
 dialog.addEventListener("close", () => {
   if (dialog.open) return;
-  // The rows may have moved meanwhile.
-  [...byId("vms").querySelectorAll("button")].find(button => button.value === opened?.id)?.focus();
+  if (opened) focusVm(opened.id);
   opened = null;
 });

@@ -1,6 +1,6 @@
 // The one table of VMs. Its cells have the words of `lifeboat status`.
 
-import { badge, bar, html } from "../dom.js";
+import { badge, bar, byId, html } from "../dom.js";
 import { byName, span } from "../format.js";
 import { listing } from "../listing.js";
 
@@ -103,8 +103,14 @@ const vmTable = listing({
   draw: drawVms,
 });
 
+/** Rows move, and the focus must stay with its VM. @param {string} id */
+export const focusVm = id =>
+  [...byId("vms").querySelectorAll("button")].find(button => button.value === id)?.focus({ preventScroll: true });
+
 /** @param {PresentVm[]} vms @param {Map<string, Activity>} doing */
 export function showVms(vms, doing) {
   hasFailover = vms.some(vm => vm.failover);
+  const focused = document.querySelector("[name=open]:focus")?.getAttribute("value");
   vmTable.show(vms.map(vm => ({ ...vm, kind: vm.state, activity: doing.get(vm.id) })));
+  if (focused) focusVm(focused);
 }
