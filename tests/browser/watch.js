@@ -25,7 +25,11 @@ const COMMANDS = {
     await page.locator("#vms").getByRole("button", { name, exact: true }).press("Enter");
     await page.waitForFunction(() => document.querySelector("dialog[open]")?.innerText.includes("Loading…") === false);
   },
-  close: page => page.keyboard.press("Escape"),
+  async close(page) {
+    await page.keyboard.press("Escape");
+    // This takes the focus ring out of the next screenshot.
+    await page.click("#where");
+  },
   image: page => page.evaluate(() => document.querySelector("#vm-screen img")?.naturalWidth ?? 0),
   async save(page, path) {
     // A dialog scrolls by itself, so the window grows to show all of it.
