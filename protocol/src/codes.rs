@@ -18,7 +18,7 @@ macro_rules! problem {
 
 macro_rules! catalogue {
     ($($(#[$doc:meta])+ $variant:ident = $name:literal,)+) => {
-        /// A kind of problem. Its name never changes; `docs/troubleshooting.md` says what to do about it.
+        /// A kind of problem. Its name never changes; `docs/reference/codes.md` says what to do about it.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         #[non_exhaustive]
         pub enum Code {

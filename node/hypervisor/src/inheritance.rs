@@ -121,10 +121,16 @@ impl Terms {
 
     /// Takes from the rule of the VM's host each value that the operator has not given.
     pub fn follow(&mut self, rule: &Rule) {
+        let of_rule = |key: Key| {
+            rule.values.get(&key).cloned().unwrap_or((key.default_value(), Source::Default))
+        };
+        // Under release 0.3.0, a VM followed `protect.to` for as long as it had all of that rule's values.
+        let has_followed = self.sources.is_empty()
+            && rule.to.is_some()
+            && Key::ALL.iter().all(|key| self.value(*key) == of_rule(*key).0);
         for key in Key::ALL {
-            let (old, source) = (self.value(key), self.source(key));
-            let new = rule.values.get(&key).cloned();
-            let new = new.unwrap_or((key.default_value(), Source::Default));
+            let (old, new) = (self.value(key), of_rule(key));
+            let source = if has_followed { new.1.clone() } else { self.source(key) };
             let may_weaken = source.host().is_none_or(|it| it == rule.host && !rule.is_incomplete);
             let stays = source == Source::Vm || key.is_weaker(new.0, old) && !may_weaken;
             let (value, source) = if stays { (old, source) } else { new };
@@ -201,6 +207,14 @@ mod tests {
         assert_eq!((terms.retention.recent, terms.source(KeepRecent)), (1, Source::Default));
         terms.follow(&rule("a1", &[(KeepRecent, 4)]));
         assert_eq!(terms.retention.recent, 4);
+    }
+
+    #[test]
+    fn a_vm_that_followed_its_site_before_the_upgrade_still_does() {
+        let mut terms = fresh();
+        terms.retention.hourly = 24;
+        terms.follow(&Rule { to: Some("B".into()), ..rule("a1", &[(KeepHourly, 24)]) });
+        assert_eq!(after(&mut terms, "a1", &[(KeepHourly, 48)]), (300, 48));
     }
 
     #[test]

@@ -31,7 +31,10 @@ const NAMES_IN_A_COMMAND: usize = 8;
 
 /// The problems of single VMs, by level and code.
 #[derive(Default)]
-struct Groups(BTreeMap<(Severity, Option<String>), Vec<(String, Problem)>>);
+struct Groups(BTreeMap<(Severity, Option<String>), Members>);
+
+/// The names of VMs, each with its problem.
+type Members = Vec<(String, Problem)>;
 
 impl Groups {
     /// `problem` does not name the VM.
