@@ -174,6 +174,8 @@ impl Config {
             rule.to.retain(|name| sites.contains(&&**name));
         }
         self.trace(&mut settings.protect, &applied, skipped.keys());
+        settings.protect.lacks_shared = self.file.is_file()
+            && self.shared_log()?.digest() == crate::shared::Log::default().digest();
         Ok(ServiceSettings { skipped, ..settings })
     }
 

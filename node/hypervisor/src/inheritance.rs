@@ -90,6 +90,9 @@ pub struct Rule {
     pub values: BTreeMap<Key, (u64, Source)>,
     /// Whether the host has left out a shared setting of the table as invalid. It then lowers nothing.
     pub is_incomplete: bool,
+    /// Whether the host knows of no change to any shared setting. It has lost those that a VM has followed, then.
+    #[serde(default)]
+    pub lacks_shared: bool,
 }
 
 impl Terms {
@@ -131,7 +134,10 @@ impl Terms {
         for key in Key::ALL {
             let (old, new) = (self.value(key), of_rule(key));
             let source = if has_followed { new.1.clone() } else { self.source(key) };
-            let may_weaken = source.host().is_none_or(|it| it == rule.host && !rule.is_incomplete);
+            let is_lost =
+                rule.lacks_shared && matches!(source, Source::Site(_) | Source::Cluster(_));
+            let may_weaken =
+                source.host().is_none_or(|it| it == rule.host && !rule.is_incomplete && !is_lost);
             let stays = source == Source::Vm || key.is_weaker(new.0, old) && !may_weaken;
             let (value, source) = if stays { (old, source) } else { new };
             self.set(key, value, source);
@@ -196,6 +202,7 @@ mod tests {
         assert_eq!(after(&mut terms, "a2", &[(KeepHourly, 12)]), (300, 12));
         assert_eq!(after(&mut terms, "a2", &[(KeepHourly, 3)]), (300, 3));
         terms.follow(&Rule { is_incomplete: true, ..rule("a2", &[]) });
+        terms.follow(&Rule { lacks_shared: true, ..rule("a2", &[]) });
         assert_eq!(terms.retention.hourly, 3);
     }
 

@@ -50,7 +50,7 @@ impl Groups {
             let ((name, first), count) = (&all[0], all.len());
             let problem = match all.iter().all(|it| it.1 == *first) {
                 _ if count == 1 => first.about(name),
-                true => first.about(format_args!("each of {count} VMs")),
+                true => first.about(format_args!("{name} and {} more", count - 1)),
                 false => first.about(format_args!("{name}, and likewise {} more", count - 1)),
             };
             Cause { level, problem, vms: all.into_iter().map(|it| it.0).collect() }

@@ -263,7 +263,7 @@ fn problems_grow_with_causes_and_not_with_vms() {
         "{held}"
     );
     assert_eq!(blocked, "vm 01, and likewise 19 more: disk 0 is outside; allow it [path-outside]");
-    assert_eq!(untested, "each of 20 VMs: test it [test-overdue]");
+    assert_eq!(untested, "vm 01 and 19 more: test it [test-overdue]");
     assert!(now.causes.iter().all(|it| it.vms.len() == VMS));
     assert_eq!((now.situation, now.level), (Situation::AtRisk, Severity::Bad));
 }

@@ -47,7 +47,7 @@ pub(super) async fn run(
     match &all.operation {
         Some(id) if detach => operation::detach(id, &all, json),
         Some(id) => {
-            remark(&legible::name(&format!("This is operation {id}.")));
+            remark(&legible::name(&format!("This is task {id}.")));
             operation::to_the_end(daemon, id, html, json).await
         }
         // An earlier daemon answers with the results.

@@ -206,7 +206,7 @@ async fn recover(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failure> {
         remark(&format!("\nRecovering {}.", vms(planned.len())));
         let answer = ask(daemon, request).await?;
         if let Some(id) = &answer.operation {
-            remark(&legible::name(&format!("This is operation {id}.")));
+            remark(&legible::name(&format!("This is task {id}.")));
             all.operation = Some(id.clone());
             for now in &answer.vms {
                 all.vms.iter_mut().filter(|vm| vm.id == now.id).for_each(|vm| vm.clone_from(now));

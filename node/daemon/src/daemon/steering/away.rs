@@ -57,7 +57,8 @@ impl Handler<'_> {
         let mut listed = locate(listed, &last.collect());
         let returning = |(vm, mut journey): (VmId, Journey)| {
             let now = listed.remove(&vm).filter(|it| !it.vm.vm.is_pinned())?;
-            journey.add((&journey.at()?.to_owned(), &now.host), Reason::Other, same_site);
+            let last = journey.at()?.to_owned();
+            journey.add((&last, &now.host), Reason::Other, same_site);
             let to = Some(self.home(journey.home()?, &now.host)).filter(|it| *it != now.host)?;
             Some((vm, Returning { id: vm.to_string(), name: now.vm.vm.name, from: now.host, to }))
         };
