@@ -229,6 +229,8 @@ describe("the dashboard", { concurrency: 3 }, () => {
     await shows("#link-legend", "a1 a2 a3 current capacity");
     assert.deepEqual([await count("#vms tbody tr"), await count("#timeline rect"), await count("#link-chart path")], [12, 6, 3]);
     await check("evacuating");
+    daemon.cluster.status.hosts.forEach(host => { host.runtime_left_ms = null; });
+    await shows("#work .race", /Battery –$/);
 
     const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
     const light = await background();

@@ -23,7 +23,7 @@ let firstSeen = new Map();
 export const isMigrating = vm => ["moving", "switching", "committing"].includes(vm.state);
 
 /** The time needed, the deadline and the battery on one scale. @param {Outlook} outlook @param {Evacuation} one */
-export function race({ time_left_ms: needed, battery }, { deadline_left_ms: deadline }) {
+export function race({ time_left_ms: needed, battery }, { deadline_left_ms: deadline }, unknown = "unknown") {
   const longest = Math.max(needed ?? 0, deadline ?? 0, battery?.left_ms ?? 0);
   /** @param {string} label @param {number | null} ms @param {string} text @param {string} look */
   const line = (label, ms, text, look) => html("div", { class: ms === null ? "unset" : look },
@@ -32,9 +32,9 @@ export function race({ time_left_ms: needed, battery }, { deadline_left_ms: dead
   const limit = ms => ms !== null && (ms === 0 || ms < (needed ?? 0)) ? "bad" : "limit";
   const power = battery?.left_ms ?? null;
   return [
-    line("Time needed", needed, optional(needed, duration, "unknown"), "busy"),
+    line("Time needed", needed, optional(needed, duration, unknown), "busy"),
     line("Until deadline", deadline, deadline === 0 ? "passed" : optional(deadline, duration, "none"), limit(deadline)),
-    line(battery ? `Battery (${battery.host})` : "Battery", power, optional(power, duration, "unknown"), limit(power)),
+    line(battery ? `Battery (${battery.host})` : "Battery", power, optional(power, duration, unknown), limit(power)),
   ];
 }
 

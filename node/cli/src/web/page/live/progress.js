@@ -31,7 +31,7 @@ function progressCard(task, migration) {
     outlook && report && html("div", { class: "figures" },
       html("p", { class: "forecast" }, badge(outlook.level, outlook.headline), " ", outlook.detail,
         html("span", { class: "note" }, ` ${size(report.evacuation.bytes_left)} to send.`)),
-      html("dl", { class: "race" }, ...race(outlook, report.evacuation))));
+      html("dl", { class: "race" }, ...race(outlook, report.evacuation, "–"))));
 }
 
 /** @param {View} view */
