@@ -48,8 +48,8 @@ describe("the dashboard", { concurrency: 3 }, () => {
     const { page, daemon, shows, count, check } = await dashboard(t, cluster);
     await shows("#verdict.good", `Prepared ${present.summary}`);
     await shows("#vms tbody", [
-      "vm-3 a3 running here no replica – – protect it", "vm-2 a2 shut off here – – – –",
-      "vm-1 a1 running here 42s of 11m 24 hourly, 7 daily passed 2h ago –", "vm-4 a1 running b1 42s of 11m latest never –",
+      "vm-3 a3 running yes no replica – – protect it", "vm-2 a2 shut off yes – – – –",
+      "vm-1 a1 running yes 42s of 11m 24 hourly, 7 daily passed 2h ago –", "vm-4 a1 running no, left b1 42s of 11m latest never –",
     ].join(" "));
     await shows("#hosts tbody", "a1 a alive 2 20m a2 a alive 1 21m a3 a alive 1 22m b1 b alive 0 –");
     assert.equal(await count("#problems-card:visible, #work:visible, #charts:visible, #links:visible"), 0);
@@ -74,7 +74,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
     const { page, daemon, shows, count, check } = view;
     await shows("#verdict.bad #headline", "Site a is unreachable");
     await shows("#problems", /^Site a .* 16s\. If it is powered off, run lifeboat recover --from a Copy host-unreachable VMs: vm-1, .* vm-8 and 4 more$/);
-    await shows(row("vm-1"), "vm-1 a1 unreachable here 42s of 11m – passed 2h ago recover it");
+    await shows(row("vm-1"), "vm-1 a1 unreachable yes 42s of 11m – passed 2h ago recover it");
     await shows("#tasks tbody", `Evacuation from a to b ${ID} done 12 of 12 4m 10s ago`);
     assert.equal(await count("#work:visible, #charts:visible"), 0);
     await check("outage");
@@ -223,7 +223,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
     await shows("#work .heading", "Evacuation from a to b 5 of 12 VMs");
     await shows("#work .forecast", "On track Expected to finish 2m before the deadline. 13 GiB to send.");
     await shows("#work .race", "Time needed 2m 10s Until deadline 4m 10s Battery (a1) 20m");
-    await shows(row("vm-6"), /^vm-6 a3 migrating here .* moving to b1, 1 GiB to send$/);
+    await shows(row("vm-6"), /^vm-6 a3 migrating yes .* moving to b1, 1 GiB to send$/);
     await shows(row("vm-1"), /^vm-1 b1 running a1 /);
     await shows("#hosts", /a1 a alive drained 2 20m .* b1 b alive 5 –/);
     await shows("#link-legend", "a1 a2 a3 current capacity");
@@ -285,9 +285,9 @@ describe("the dashboard", { concurrency: 3 }, () => {
     await page.click("#vms button[value=VM]");
     await shows("#vms tbody tr:first-child", /^vm-5000 /);
     await page.fill("#search", "VM-432 a21");
-    await shows("#vms tbody", /^vm-4321 a21 running here 42s .* queued$/);
+    await shows("#vms tbody", /^vm-4321 a21 running yes 42s .* queued$/);
     daemon.cluster.present.vms[4320].data_age_s = 50;
-    await shows("#vms tbody", /^vm-4321 a21 running here 50s .* queued$/);
+    await shows("#vms tbody", /^vm-4321 a21 running yes 50s .* queued$/);
     assert.equal(await page.evaluate(() => document.activeElement.id), "search");
     await page.fill("#search", "nothing");
     await shows("#vms", "No VM matches.");

@@ -174,8 +174,7 @@ impl Config {
             rule.to.retain(|name| sites.contains(&&**name));
         }
         self.trace(&mut settings.protect, &applied, skipped.keys());
-        settings.protect.lacks_shared = self.file.is_file()
-            && self.shared_log()?.digest() == crate::shared::Log::default().digest();
+        settings.protect.lacks_shared = self.file.is_file() && self.shared_log()?.is_empty();
         Ok(ServiceSettings { skipped, ..settings })
     }
 
@@ -413,7 +412,7 @@ mod tests {
     #[test]
     fn the_example_is_off_until_it_is_uncommented() {
         let mut off = ServiceSettings::default();
-        off.protect.host = "a1".into();
+        (off.protect.host, off.protect.lacks_shared) = ("a1".into(), true);
         assert_eq!(load(EXAMPLE).unwrap(), off);
         let lines = EXAMPLE.lines().filter(|line| line.starts_with("# [") || line.contains(" = "));
         let settings = load(&lines.map(|line| &line[2..]).collect::<Vec<_>>().join("\n")).unwrap();

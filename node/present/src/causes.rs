@@ -148,7 +148,7 @@ fn advise(facts: &Facts, row: &mut Row<'_>, worst: Option<(Severity, Problem)>) 
             step(if is_lost { "bring its host back" } else { "recover it" }, it)
         }
         (Some(it), None) if is_waiting(&it) => step("bring its replica's host back", it),
-        (Some(it), _) if home.is_none() || !is_waiting(&it) && it.code != Code::TestOverdue => {
+        (Some(it), _) if home.is_none() || !is_waiting(&it) && !steps::can_wait(&it) => {
             step(&steps::action(&it), it)
         }
         _ if vm.state == VmState::Recovering => None,

@@ -86,7 +86,8 @@ fn describe(facts: &Facts, rows: &[Row<'_>], site: &str, silent: &[&HostInfo]) -
         true => format!("If {it} {is} powered off, run `lifeboat recover --from {from}`."),
         false => "Check the power, the link and the daemon there.".to_owned(),
     });
-    let is_stranded = facts.peers.outage.stranded_vms.iter().any(|it| hosts.contains(&it.host));
+    let is_stranded = !down.is_empty()
+        && facts.peers.outage.stranded_vms.iter().any(|it| hosts.contains(&it.host));
     let (code, level) = match (is_stranded, all_are("left") || down.is_empty()) {
         (true, _) => (Code::VmsStranded, Severity::Bad),
         (false, false) => (Code::HostUnreachable, Severity::Bad),

@@ -88,6 +88,14 @@ fn of_fate(fate: &Fate) -> Option<(Severity, Problem)> {
     Some((level, fate.problem.clone()?))
 }
 
+/// Whether a VM that is away should rather return than have this solved.
+pub(crate) fn can_wait(problem: &Problem) -> bool {
+    problem.code == Code::TestOverdue || problem.code_name() == Some(BOOT_UNTRIED)
+}
+
+/// The driver's code for a replica whose host has yet to try its definition. That passes by itself.
+const BOOT_UNTRIED: &str = "boot-untried";
+
 /// The step for a problem in a few words.
 pub(crate) fn action(problem: &Problem) -> String {
     match problem.code {
@@ -98,6 +106,7 @@ pub(crate) fn action(problem: &Problem) -> String {
         Code::RuntimeUnknown => "set the battery's runtime".into(),
         Code::LinkUnmeasured => "measure the link".into(),
         Code::VmConflict | Code::VmDuplicate => "choose one instance".into(),
+        _ if problem.code_name() == Some(BOOT_UNTRIED) => "wait for its checks".into(),
         _ => problem.code_name().map_or("see the problems".into(), |code| format!("see {code}")),
     }
 }

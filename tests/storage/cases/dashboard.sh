@@ -68,7 +68,7 @@ agrees() { # HOST SITUATION STATE_OF_DB STATE_OF_WEB
     expect_equal problems "$(page "$1" text '#problems .code')" \
         "$(jq -r '[.present.causes[].problem | scan("[a-z-]+(?=]$)")] | join(" | ")' "$WORK/status.json")"
     expect_equal rows "$(page "$1" text '#vms td:is(.name, .host, .state, .home)' | sed 's/ | /\n/g' | paste -d ' ' - - - - | sort)" \
-        "$(jq -r '.present.vms[] | "\(.name) \(.host) \(.state) \(.home // "here")"' "$WORK/status.json" | sort)"
+        "$(jq -r '.present.vms[] | "\(.name) \(.host) \(.state) \(if .home then "no, left " + .home else "yes" end)"' "$WORK/status.json" | sort)"
 }
 
 number=0
@@ -184,5 +184,5 @@ for vm in db web; do await_replica a1 $vm; done
 lifeboat protect db web --wait
 test_recovery
 stage home prepared running running
-shows b1 '#vms td:is(.host, .home)' '^a1 \| here \| a1 \| here$'
+shows b1 '#vms td:is(.host, .home)' '^a1 \| yes \| a1 \| yes$'
 is_idle

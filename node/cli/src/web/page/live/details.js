@@ -101,7 +101,7 @@ export function showDetails(vms = knownVms) {
   put("vm-name", vm.name);
   /** @type {[string, Child][]} */
   const facts = [
-    ["Host", vm.site ? `${vm.host} (site ${vm.site})` : vm.host], ["Home", vm.home ?? "here"], ["Replica on", vm.replica_host ?? "–"],
+    ["Host", vm.site ? `${vm.host} (site ${vm.site})` : vm.host], ["At home", vm.home ? `no, left ${vm.home}` : "yes"], ["Replica on", vm.replica_host ?? "–"],
     ["Interval", optional(vm.every_s, span)], ["Data age", dataAge(vm)], ["Keeps", retention(vm)], ["Failover", vm.failover ?? "–"],
   ];
   put("vm-facts", ...facts.map(([title, value]) => html("div", {}, html("dt", {}, title), html("dd", {}, value))));
