@@ -94,9 +94,13 @@ pub(crate) fn find(facts: &Facts, outages: &[Outage], rows: &mut [Row<'_>]) -> V
         // Of equal ones, the first counts.
         advise(facts, row, shared.chain(own).min_by_key(|it| Reverse(it.0)));
     }
-    let known = BTreeSet::from_iter(rows.iter().map(|it| &it.vm.id));
+    // A VM may have a second replica, and a replica may have outlived its VM.
+    let shown = rows.iter().filter_map(|it| it.replica).map(|it| (&it.id, &it.replica_host));
+    let shown = BTreeSet::from_iter(shown);
     let replicas = facts.replicas.iter().flat_map(|it| &it.replicas);
-    for one in replicas.filter(|it| !known.contains(&it.id)) {
+    let is_reachable = |host: &String| facts.is_heard(host) || facts.host(host).is_none();
+    let others = replicas.filter(|it| !shown.contains(&(&it.id, &it.replica_host)));
+    for one in others.filter(|it| is_reachable(&it.host) && is_reachable(&it.replica_host)) {
         let trouble = Trouble::of(one).map(Problem::from);
         trouble.into_iter().for_each(|it| groups.add(Severity::Warning, &title(one), it));
     }
