@@ -9,7 +9,7 @@ use std::{
 use tokio::sync::oneshot;
 use virt::{domain::Domain, sys};
 
-use super::Migrations;
+use super::{Migrations, stale_mirrors};
 use crate::{
     Direct, MigrationOrder, VmId,
     libvirt::api::{
@@ -234,6 +234,12 @@ impl Call {
             }
             result => result,
         };
+        let disks = &self.storage.mirrored;
+        if result.as_ref().is_err_and(|it| stale_mirrors::are_likely(&domain, disks, it.message()))
+            && let Err(failure) = stale_mirrors::remove(&domain, disks)
+        {
+            tracing::warn!(%vm, %failure, "the mirror of an earlier migration was not removed");
+        }
         result.map_err(text)
     }
 
