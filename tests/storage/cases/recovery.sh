@@ -66,7 +66,7 @@ lab wan cut
 boot_host a1
 # Nobody can have recovered this one.
 eventually expect_only_at a1 local running
-holds() { [[ $(lifeboat status 2>&1 || true) == *spared*vm-held* ]]; }
+holds() { [[ $(lifeboat status 2>&1 || true) == *vm-held*VMs:*spared* ]]; }
 eventually holds
 expect_start_refused a1 shared
 expect_equal "states" "$(state a1 shared), $(state a1 spared)" 'shut off, shut off'
