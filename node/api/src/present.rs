@@ -60,7 +60,7 @@ pub enum Situation {
     Away,
     /// No host lists a VM.
     Empty,
-    /// There is no verdict yet.
+    /// There is no verdict yet, or a test recovery is active.
     Checking,
     /// A VM would not survive, although it is meant to.
     AtRisk,

@@ -94,7 +94,7 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
             let verdict = survival.as_ref().ok().and_then(Option::as_ref);
             let text = match &present {
                 Some(now) if !is_verbose() => {
-                    let brief = brief::render(now, &diagnosis, &overview, verdict);
+                    let brief = brief::render(now, &diagnosis, &overview, verdict, args.measure);
                     format!("{brief}\n{}", survival::missing(&survival).unwrap_or_default())
                 }
                 _ => {
@@ -111,7 +111,7 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
     if !diagnosis.ready {
         return Err(Failure::NotDone(problem!(
             NotReady,
-            "not ready to evacuate; apply the fixes and run `lifeboat doctor` again"
+            "not ready to evacuate; solve the problems above, and run `lifeboat doctor` again"
         )));
     }
     survival::check(&survival, &args.from)?;

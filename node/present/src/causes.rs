@@ -50,7 +50,7 @@ impl Groups {
             let ((name, first), count) = (&all[0], all.len());
             let problem = match all.iter().all(|it| it.1 == *first) {
                 _ if count == 1 => first.about(name),
-                true => first.about(format_args!("{name} and {} more", count - 1)),
+                true => first.reworded(|text| format!("for each of {count} VMs, {text}")),
                 false => first.about(format_args!("{name}, and likewise {} more", count - 1)),
             };
             Cause { level, problem, vms: all.into_iter().map(|it| it.0).collect() }
@@ -146,10 +146,19 @@ fn advise(facts: &Facts, row: &mut Row<'_>, worst: Option<(Severity, Problem)>) 
         None => Severity::Neutral,
     };
     let step = |action: &str, detail: Problem| Some(Step { action: action.into(), detail });
-    let home = vm.home.as_ref().filter(|_| vm.state != VmState::Migrating);
+    let is_restoring = facts
+        .status
+        .evacuations
+        .iter()
+        .any(|it| it.state == "active" && facts.whereabouts.restores.contains(&it.id));
+    let home = vm.home.as_ref().filter(|_| vm.state != VmState::Migrating && !is_restoring);
+    let has_rule = facts.replicas.as_ref().is_some_and(|it| it.protecting.contains(&vm.host));
     vm.next_step = match (worst.map(|it| it.1.legible()), home) {
         (Some(it), _) if is_waiting(&it) && vm.state == VmState::Unreachable => {
             step(if is_lost { "bring its host back" } else { "recover it" }, it)
+        }
+        (Some(it), _) if it.code == Code::VmUnprotected && has_rule => {
+            step("wait for its replica", it)
         }
         (Some(it), None) if is_waiting(&it) => step("bring its replica's host back", it),
         (Some(it), _) if home.is_none() || !is_waiting(&it) && !steps::can_wait(&it) => {

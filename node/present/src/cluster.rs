@@ -82,11 +82,11 @@ pub(crate) fn beside_outages(status: &Status, peers: &PeerData) -> Vec<Problem> 
     let named = status.doubles.len() + status.uncertain.len();
     problems.extend(of_evacuations(status, peers, named));
     problems.retain(|it| it.code != Code::VmConflict || peers.conflicts.is_empty());
-    few_of_each(distinct(problems))
+    few_of_each(distinct(problems), "lifeboat status --json")
 }
 
-/// Keeps the first problems of each code, and counts the others.
-fn few_of_each(problems: Vec<Problem>) -> Vec<Problem> {
+/// Keeps the first problems of each code, and counts the others. `command` lists them all.
+pub fn few_of_each(problems: Vec<Problem>, command: &str) -> Vec<Problem> {
     let mut kept: Vec<Problem> = Vec::new();
     for problem in &problems {
         let is_alike = |it: &&Problem| it.code_name() == problem.code_name();
@@ -94,9 +94,10 @@ fn few_of_each(problems: Vec<Problem>) -> Vec<Problem> {
             (kept.iter().filter(is_alike).count(), problems.iter().filter(is_alike).count());
         if earlier + 1 == ALIKE_SHOWN && all > ALIKE_SHOWN {
             let more = all - ALIKE_SHOWN;
-            kept.push(problem.reworded(|text| {
-                format!("{text} (`lifeboat status --json` lists {more} more like this)")
-            }));
+            kept.push(
+                problem
+                    .reworded(|text| format!("{text} (`{command}` lists {more} more like this)")),
+            );
         } else if earlier < ALIKE_SHOWN {
             kept.push(problem.clone());
         }

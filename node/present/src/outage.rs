@@ -77,6 +77,9 @@ fn describe(facts: &Facts, rows: &[Row<'_>], site: &str, silent: &[&HostInfo]) -
     let (prospects, can_recover) = prospects(&down);
     let summary = [vec![event.clone()], prospects].concat().join(" ");
     let mut sentences = vec![event];
+    if !waiting.is_empty() && !down.is_empty() {
+        sentences.push(format!("{} still there.", vms_that(down.len(), "is", "are")));
+    }
     if !waiting.is_empty() {
         let verb = if is_one { "returns" } else { "return" };
         let subject = vms_that(waiting.len(), "is", "are");

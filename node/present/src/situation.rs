@@ -35,7 +35,7 @@ pub(crate) fn judge(
         .or_else(|| migrating(tasks))
         .or_else(|| on_battery(facts, rows))
         .or_else(|| away(facts, rows))
-        .unwrap_or_else(|| in_peace(facts, rows, outages, causes));
+        .unwrap_or_else(|| in_peace(facts, rows, outages, causes, tasks));
     let least = match situation {
         Situation::Conflict | Situation::OnBattery | Situation::AtRisk => Severity::Bad,
         Situation::Unprotected | Situation::NeedsAttention => Severity::Warning,
@@ -129,7 +129,7 @@ fn away(facts: &Facts, rows: &[Row<'_>]) -> Option<Judged> {
     if !recovered.is_empty() {
         let ages = recovered.iter().filter_map(|it| recoveries.get(&it.id)?.data_age_ms);
         let loss = ages.max().map_or("from shared storage".into(), |ms| {
-            format!("and lost up to {} of data", span(ms.div_ceil(1000)))
+            format!("from data that was up to {} old", span(ms / 1000))
         });
         let subject = vms_that(recovered.len(), "was", "were");
         sentences.push(format!("{subject} recovered at {}, {loss}.", at(&recovered)));
@@ -166,7 +166,13 @@ fn away(facts: &Facts, rows: &[Row<'_>]) -> Option<Judged> {
     })
 }
 
-fn in_peace(facts: &Facts, rows: &[Row<'_>], outages: &[Outage], causes: &[Cause]) -> Judged {
+fn in_peace(
+    facts: &Facts,
+    rows: &[Row<'_>],
+    outages: &[Outage],
+    causes: &[Cause],
+    tasks: &[Task],
+) -> Judged {
     let with = |protection| count(rows, |it| it.vm.protection == protection);
     let of_all = |number: usize| match rows.len() {
         all if all == number => vms(all),
@@ -196,10 +202,7 @@ fn in_peace(facts: &Facts, rows: &[Row<'_>], outages: &[Outage], causes: &[Cause
             (at_risk @ 1.., _) => (
                 Situation::AtRisk,
                 "VMs are at risk",
-                format!(
-                    "{} would not survive a power failure or the loss of a site.",
-                    of_all(at_risk)
-                ),
+                format!("{} may not survive {}.", of_all(at_risk), threats(rows)),
             ),
             _ if unprotected > 0 => (
                 Situation::Unprotected,
@@ -211,6 +214,9 @@ fn in_peace(facts: &Facts, rows: &[Row<'_>], outages: &[Outage], causes: &[Cause
                 "First copies are under way",
                 format!("{} {} no recovery point yet.", of_all(copying), has(copying)),
             ),
+            _ if let Some(testing) = progress(tasks, &[TaskKind::Test]) => {
+                (Situation::Checking, "Testing", testing)
+            }
             _ if facts.is_checking() => {
                 let replicas = replicas(rows).map(|it| it + " ").unwrap_or_default();
                 let summary =
@@ -231,6 +237,17 @@ fn in_peace(facts: &Facts, rows: &[Row<'_>], outages: &[Outage], causes: &[Cause
             }
         };
     (situation, headline.into(), summary)
+}
+
+/// The disasters for which a VM's verdict is bad.
+fn threats(rows: &[Row<'_>]) -> &'static str {
+    let verdicts = || rows.iter().filter_map(|it| it.verdict);
+    let of_power = verdicts().any(|it| it.power_failure.level == Level::Bad);
+    match (of_power, verdicts().any(|it| it.site_loss.level == Level::Bad)) {
+        (true, true) => "a power failure or the loss of a site",
+        (true, false) => "a power failure",
+        (false, _) => "the loss of a site",
+    }
 }
 
 fn is_prepared(row: &Row<'_>) -> bool {

@@ -54,7 +54,8 @@ pub(crate) fn of(facts: &Facts, row: &Row<'_>) -> Vec<(Severity, Problem)> {
         (&verdict.power_failure, has_no_way_out),
     ];
     for (level, problem) in fates.into_iter().filter(|it| !it.1).filter_map(|it| of_fate(it.0)) {
-        let is_pending = problem.code == Code::VmUnchecked && facts.is_checking();
+        let is_pending = problem.code == Code::VmUnchecked && facts.is_checking()
+            || problem.code == Code::TestOverdue && facts.is_testing();
         let lacks_replica = problem.code == Code::VmUnprotected;
         match found.iter_mut().find(|it| it.1.code_name() == problem.code_name()) {
             Some(known) => known.0 = known.0.max(level),
@@ -114,6 +115,12 @@ pub(crate) fn action(problem: &Problem) -> String {
 impl Facts {
     pub(crate) fn is_checking(&self) -> bool {
         self.survival.as_ref().is_none_or(|it| it.pending)
+    }
+
+    pub(crate) fn is_testing(&self) -> bool {
+        self.operations
+            .iter()
+            .any(|it| it.kind == crate::api::operations::Kind::Test && !it.state.has_ended())
     }
 
     pub(crate) fn is_drained(&self, host: &crate::HostInfo) -> bool {

@@ -223,7 +223,7 @@ fn a_recovery_shows_its_progress_and_then_its_result() {
     facts.operations[0].state = State::Done;
     facts.recover();
     let now = describe(&facts);
-    let expected = "20 VMs were recovered at site b, and lost up to 2m 30s of data. \
+    let expected = "20 VMs were recovered at site b, from data that was up to 2m 30s old. \
                     After the return of site a, move the VMs back with `lifeboat restore --all`.";
     assert_eq!((&*now.summary, now.level, now.causes.len()), (expected, Severity::Warning, 1));
     assert!(now.vms.iter().all(|it| (&*it.host, it.state) == ("b1", VmState::Running)), "{now:?}");
@@ -263,7 +263,7 @@ fn problems_grow_with_causes_and_not_with_vms() {
         "{held}"
     );
     assert_eq!(blocked, "vm 01, and likewise 19 more: disk 0 is outside; allow it [path-outside]");
-    assert_eq!(untested, "vm 01 and 19 more: test it [test-overdue]");
+    assert_eq!(untested, "for each of 20 VMs, test it [test-overdue]");
     assert!(now.causes.iter().all(|it| it.vms.len() == VMS));
     assert_eq!((now.situation, now.level), (Situation::AtRisk, Severity::Bad));
 }

@@ -123,7 +123,7 @@ pub fn tasks(tasks: &[&Task], selections: &BTreeMap<String, String>) -> String {
         };
         let is_selection = task.kind == crate::api::present::TaskKind::Evacuation;
         let title = match selections.get(&task.id).filter(|_| is_selection) {
-            Some(selection) => legible::name(&format!("{} ({selection})", task.title)),
+            Some(_) => format!("{} (selected VMs)", task.title),
             None => task.title.clone(),
         };
         let started = format!("{} ago", time(task.age_ms));

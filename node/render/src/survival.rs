@@ -34,7 +34,7 @@ pub fn section(survival: &Survival, in_full: bool) -> String {
 /// The verdict for each site and disaster.
 pub fn sites(survival: &Survival) -> String {
     let mut sites =
-        table(&["SITE", "IF NOW", "VERDICT", "VMS THAT SURVIVE", "DATA LOST", "TIME TO SERVICE"]);
+        table(&["SITE", "IF NOW", "VERDICT", "VMS COVERED", "DATA LOST", "TIME TO SERVICE"]);
     for one in &survival.sites {
         for (disaster, fate) in
             [("power fails", &one.power_failure), ("site is lost", &one.site_loss)]

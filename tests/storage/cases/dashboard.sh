@@ -169,7 +169,7 @@ shows b1 '#vms tr:has(.state .busy) .next' '^recovering on b1$'
 release b1 define
 lifeboat_at b1 report "$operation" --follow
 stage recovered recovered running running
-shows b1 '#detail' '^2 VMs were recovered at site B, and lost up to '
+shows b1 '#detail' '^2 VMs were recovered at site B, from data that was up to '
 shows b1 '#tasks tbody tr' '^Recovery op-[0-9a-f]+ done 2 of 2 '
 is_idle
 

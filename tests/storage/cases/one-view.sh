@@ -40,7 +40,10 @@ lifeboat config set --site A protect.to=B protect.keep_hourly=24
 stage b1 needs_attention '[.vms[] | select(.protection == "replica" and .keep.hourly == 24 and .next_step != null)] | length == 2'
 for host in a1 a2 b1; do set_runtime $host 30m; done
 measure_link
-test_recovery
+test_recovery --keep
+echo "== a test that cannot start says nothing about the replica"
+expect_refusal 'has a test copy already' lifeboat recover --test db
+lifeboat recover --test --clean
 stage b1 prepared '.level == "good" and .causes == [] and (.summary | test("chosen to leave 1 VM unprotected"))'
 
 lifeboat evacuate --from a1 --to B --yes
@@ -65,7 +68,7 @@ expect_equal problems "$(grep -c '^!' "$WORK/status")" 1
 expect_equal commands "$(grep -o 'lifeboat recover[^`]*' "$WORK/status")" 'lifeboat recover --from A'
 
 lifeboat_at b1 recover --from A db web --source-is-off
-stage b1 recovered '(.summary | test("^2 VMs were recovered at site B, and lost up to .* 1 VM is still")) and (.causes | length == 1)'
+stage b1 recovered '(.summary | test("^2 VMs were recovered at site B, from data that was up to .* 1 VM is still")) and (.causes | length == 1)'
 
 boot_host a1
 boot_host a2

@@ -37,7 +37,7 @@ echo "== a recovery without a terminal, in which two guests do not answer"
 lose b1 a1
 expect_exit 1 lifeboat_at b1 recover --from A --source-is-off 2>&1 | tee "$WORK/screen"
 screen_has 'app was recovered on b1; ' 'web was recovered on b1, but is not ready yet' '3 of 3 VMs done' \
-    '3 VMs were recovered on b1, and lost up to' '2 of them have booted' 'When site A is back' '[service-not-ready]'
+    '3 VMs were recovered on b1, from data that was up to' '2 of them have booted' 'When site A is back' '[service-not-ready]'
 expect_equal "lines of progress" "$(count_on_screen 'VMs done$')" 3
 expect_equal "steps" "$(count_on_screen ': queued\|: recovering on\|awaiting')" 0
 expect_equal "notes on readiness" "$(count_on_screen '^not ready: ')" 1

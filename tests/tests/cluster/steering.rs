@@ -43,7 +43,7 @@ fn a_restore_returns_only_what_its_evacuation_moved() {
         let after_drill = hosts(world).await?;
         ensure!(after_drill[0].starts_with('b') && after_drill[1..] == ["a2", "a1", "a2"]);
         ensure!(world.status("a2").await?.hosts.iter().all(|host| host.takes_arrivals));
-        shows(world, "a2", "status", "(--vm vm-1)").await?;
+        shows(world, "a2", "status --verbose", "covers: --vm vm-1").await?;
 
         lifeboat(world, "a2", "evacuate --from a --to b --yes", 0)?;
         ensure!(world.settled_at("b").await?.len() == 4);

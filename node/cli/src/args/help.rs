@@ -215,7 +215,7 @@ Examples:
   lifeboat web
   systemctl enable --now lifeboat-web
   ssh -t -L 7421:127.0.0.1:7421 a1 lifeboat web
-  curl -s http://127.0.0.1:7421/state.json | jq .problems
+  curl -s http://127.0.0.1:7421/state.json | jq .present.causes
 
 The page is read-only and shows the local daemon's view, also as JSON at /state.json. It reconnects when \
 the daemon restarts.

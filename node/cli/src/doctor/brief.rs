@@ -25,6 +25,7 @@ pub(super) fn render(
     diagnosis: &Diagnosis,
     overview: &Overview,
     verdict: Option<&Survival>,
+    has_measured: bool,
 ) -> String {
     let Diagnosis { hosts, vms, links, .. } = diagnosis;
     // The description has the other problems of replicas.
@@ -54,7 +55,8 @@ pub(super) fn render(
         .causes
         .iter()
         .any(|it| matches!(it.problem.code, Code::HostUnreachable | Code::VmsStranded));
-    found.retain(|it| !(is_disaster && has_outage && of_outage.contains(&it.code)));
+    let is_moot = |code: &str| of_outage.contains(&code) || code == Code::LinkUnmeasured.name();
+    found.retain(|it| has_measured || !(is_disaster && has_outage && is_moot(it.code)));
     let is_found = |cause: &&Cause| {
         let same = found.iter().filter(|it| Some(it.code) == cause.problem.code_name());
         let subjects = BTreeSet::from_iter(same.map(|it| it.subject));

@@ -48,7 +48,8 @@ pub(super) fn of_gate(gate: &Gate, hook: Option<&Path>, overview: &Overview) -> 
             "check the disk of state_dir, and restart the daemon to write the file again",
         )),
     };
-    let fences = overview.fences(Some(gate));
+    let mut fences = overview.fences(Some(gate));
+    fences.retain(|_, it| !matches!(it, crate::api::owners::Fence::Migrating(_)));
     set_up.into_iter().chain(fences.iter().map(|(vm, it)| warning(fence_trouble(vm, it)))).collect()
 }
 

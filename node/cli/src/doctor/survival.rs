@@ -62,7 +62,7 @@ pub(super) fn check(
         0 => Ok(()),
         count => Err(Failure::NotDone(problem!(
             NotRecoverable,
-            "{} would not survive the loss of a site; take the steps above, and run `lifeboat doctor` again",
+            "{} may not survive the loss of a site; take the steps above, and run `lifeboat doctor` again",
             vms(count)
         ))),
     }

@@ -1,6 +1,7 @@
 //! `lifeboat replicas`: the standby replicas of all hosts.
 
 use clap::Args;
+use lifeboat_present::cluster::few_of_each;
 
 use super::{
     origins,
@@ -86,6 +87,7 @@ pub(super) async fn run(daemon: &Daemon, args: &ReplicasArgs) -> Result<(), Fail
         false => replica_table(&all.replicas),
     }];
     parts.extend(origins::section(&all.replicas));
+    let problems = few_of_each(problems, "lifeboat replicas --json");
     parts.extend(Problem::join(&problems, "\n! ").map(|all| format!("! {all}")));
     parts.extend(all.replicas.iter().flat_map(warnings).reduce(|all, one| all + "\n" + &one));
     if !times.is_empty() {

@@ -65,7 +65,7 @@ pub(super) async fn run(daemon: &Daemon, args: &UnprotectArgs) -> Result<(), Fai
         print_json(&changed)?;
     } else if changed.replicas.is_empty() && changed.failures.is_empty() {
         print(
-            "No protected VM matches, so nothing was deleted. The chosen VMs now count as unprotected on purpose.",
+            "The chosen VMs now count as unprotected on purpose. They had no replicas, so nothing was deleted.",
         )?;
     } else {
         for one in &changed.replicas {

@@ -454,7 +454,13 @@ impl<'a> Drill<'a> {
         info.check = plan.service.ready.map(|it| it.to_string());
         self.change(vm, |it| (it.info, it.stage) = (info.clone(), it.stage.max(Stage::Booting)))
             .await;
-        self.start(vm, planned).await?;
+        if let Err(why) = self.start(vm, planned).await {
+            // A failed start leaves nothing, so this copy is another test's. The replica has not been tried, then.
+            if self.has_copy(vm, host).await {
+                info.data_age_s = None;
+            }
+            return Err(why);
+        }
         info.started_after_ms = Some(self.operation.age_ms());
         info.kept = self.request.keep.then(|| legible::name(&plan.copy));
         let booted = self.change(vm, |it| it.stage = Stage::Booted);

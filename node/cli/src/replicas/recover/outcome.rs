@@ -80,8 +80,7 @@ pub(super) fn closing(all: &Recoveries, replaces: bool, hosts: &[HostInfo]) -> S
         _ => format!("{} of {}", done.len(), words::vms(wanted)),
     };
     let data = match done.iter().filter_map(|it| it.data_age_s).max() {
-        Some(age) if replaces => format!("from data that was up to {} old", span(age)),
-        Some(age) => format!("and lost up to {} of data", span(age)),
+        Some(age) => format!("from data that was up to {} old", span(age)),
         None => "from shared storage".to_owned(),
     };
     let happened = format!("{subject} {was} recovered {}, {data}.", place(&targets, hosts));
@@ -168,12 +167,12 @@ mod tests {
             (
                 vec![db(), web.clone(), ("x", json!({ "outcome": "elsewhere" }))],
                 site,
-                "2 VMs were recovered at site b, and lost up to 2m 30s of data. When site a is back, run `lifeboat restore --all`.",
+                "2 VMs were recovered at site b, from data that was up to 2m 30s old. When site a is back, run `lifeboat restore --all`.",
             ),
             (
                 vec![db(), web],
                 &[],
-                "2 VMs were recovered on b1 and b2, and lost up to 2m 30s of data. When a1 and a2 are back, run `lifeboat restore --all`.",
+                "2 VMs were recovered on b1 and b2, from data that was up to 2m 30s old. When a1 and a2 are back, run `lifeboat restore --all`.",
             ),
             (
                 vec![("db", json!({ "data_age_s": null }))],
@@ -183,12 +182,12 @@ mod tests {
             (
                 vec![db(), blocked()],
                 &hosts(&[]),
-                "1 of 2 VMs was recovered on b1, and lost up to 41s of data. `lifeboat restore --all` returns each VM that is still away.",
+                "1 of 2 VMs was recovered on b1, from data that was up to 41s old. `lifeboat restore --all` returns each VM that is still away.",
             ),
             (
                 vec![("db", silent())],
                 site,
-                "db was recovered on b1, and lost up to 41s of data. db has booted, but did not pass its readiness check in time, so look at its console. When site a is back, run `lifeboat restore --all`.",
+                "db was recovered on b1, from data that was up to 41s old. db has booted, but did not pass its readiness check in time, so look at its console. When site a is back, run `lifeboat restore --all`.",
             ),
             (vec![blocked()], site, "No VM was recovered."),
         ] {

@@ -41,6 +41,11 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(300);
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Seen {
     vms: BTreeSet<VmId>,
+    /// Only release 0.3.0 uses these two, as the values of the rule that it has last applied.
+    #[serde(default)]
+    schedule: Option<(u64, [u8; 3])>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    long_term: Option<[u8; 2]>,
 }
 
 /// When and why each VM could not be protected.

@@ -92,7 +92,7 @@ pub(super) fn check(
         findings.push(Finding::warning(
             "file-kept",
             format!("the destination has an unused file at {path}, which will be renamed to {path}.lifeboat-kept-TIME"),
-            "delete it if you need none of its data",
+            "nothing is lost by that; `lifeboat kept` lists such files afterwards",
         ));
     }
     Ok(Occupant { stamp: own.stamp, bytes: own.allocated, own: may_delete, delete_first: false })

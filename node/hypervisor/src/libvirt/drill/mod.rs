@@ -82,7 +82,7 @@ pub(super) fn plan(
 pub(super) fn exists(host: &Host, vm: VmId, run: u64) -> Result<bool, Failure> {
     match host.records.copies.get(vm) {
         Some(copy) if copy.run != run => Err(Failure::Refused(
-            "it has a test copy already; `lifeboat recover --test --clean` removes that".into(),
+            "it has a test copy already; wait for a test that is still active, or remove a kept copy with `lifeboat recover --test --clean`".into(),
         )),
         copy => Ok(copy.is_some()),
     }

@@ -597,7 +597,7 @@ mod tests {
             (
                 |it| {
                     (_, _, it.cluster.replicas.replicas) =
-                        (it.block(), it.plans.truncate(1), vec![])
+                        (it.block(), it.plans[1].outcome = RecoveryOutcome::Blocked, vec![])
                 },
                 "good -, warning vm-unprotected",
             ),
