@@ -74,7 +74,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
     const { page, daemon, shows, count, check } = view;
     await shows("#verdict.bad #headline", "Site a is unreachable");
     await shows("#problems", /^Site a .* 16s\. If it is powered off, run lifeboat recover --from a Copy host-unreachable VMs: vm-1, .* vm-8 and 4 more$/);
-    await shows(row("vm-1"), "vm-1 a1 unreachable yes 42s of 11m – passed 2h ago recover it");
+    await shows(row("vm-1"), "vm-1 a1 unreachable yes 42s of 11m 3 points passed 2h ago recover it");
     await shows("#tasks tbody", `Evacuation from a to b ${ID} done 12 of 12 4m 10s ago`);
     assert.equal(await count("#work:visible, #charts:visible"), 0);
     await check("outage");

@@ -409,41 +409,39 @@ impl Tracker {
     fn missing(&self, report: &Report) -> Vec<Problem> {
         let waiting: BTreeSet<&str> = report.waiting.iter().map(|vm| vm.id.as_str()).collect();
         let waits_elsewhere = |id: &str| uncertain_elsewhere(report).any(|vm| vm.id == id);
-        let mut missing: Vec<Problem> = self
-            .seen
-            .values()
-            .filter(|vm| !self.is_out(&vm.id) && !waits_elsewhere(&vm.id))
-            .map(|vm| {
-                let (name, host) = (&vm.name, &vm.host);
-                if self.silent.contains(host) {
-                    problem!(
-                        HostUnreachable,
-                        "{name} is on {host}, which is unreachable; run `lifeboat doctor` \
+        let left = self.seen.values().filter(|vm| !self.is_out(&vm.id) && !waits_elsewhere(&vm.id));
+        let (blocked, others): (Vec<&VmInfo>, Vec<&VmInfo>) = left.partition(|vm| {
+            let is_waiting = !self.silent.contains(&vm.host) && waiting.contains(vm.id.as_str());
+            is_waiting && vm.state != UNCERTAIN && !vm.endless && !vm.reasons.is_empty()
+        });
+        let others = others.into_iter().map(|vm| {
+            let (name, host) = (&vm.name, &vm.host);
+            if self.silent.contains(host) {
+                problem!(
+                    HostUnreachable,
+                    "{name} is on {host}, which is unreachable; run `lifeboat doctor` \
                          there"
-                    )
-                } else if !waiting.contains(vm.id.as_str()) {
-                    problem!(
-                        VmMissing,
-                        "{name} is no longer on {host} and has not arrived; see `lifeboat \
+                )
+            } else if !waiting.contains(vm.id.as_str()) {
+                problem!(
+                    VmMissing,
+                    "{name} is no longer on {host} and has not arrived; see `lifeboat \
                          vms`, and check whether it was removed"
-                    )
-                } else if vm.state == UNCERTAIN {
-                    uncertain(vm)
-                } else if vm.endless {
-                    words::endless(vm)
-                } else if !vm.reasons.is_empty() {
-                    compat::problem(&vm.reasons.join("; "))
-                        .about(format_args!("{name} cannot leave {host}"))
-                } else if let Some((_, why)) = self.failed.get(&vm.id) {
-                    compat::problem(why).about(format_args!("{name} cannot leave {host}"))
-                } else {
-                    Problem::other(format_args!(
-                        "{name} is still on {host}, {}",
-                        words::state_label(&vm.state)
-                    ))
-                }
-            })
-            .collect();
+                )
+            } else if vm.state == UNCERTAIN {
+                uncertain(vm)
+            } else if vm.endless {
+                words::endless(vm)
+            } else if let Some((_, why)) = self.failed.get(&vm.id) {
+                compat::problem(why).about(format_args!("{name} cannot leave {host}"))
+            } else {
+                Problem::other(format_args!(
+                    "{name} is still on {host}, {}",
+                    words::state_label(&vm.state)
+                ))
+            }
+        });
+        let mut missing = Vec::from_iter(cannot_leave(&blocked).into_iter().chain(others));
         let unseen = |one: &&GoneInfo| is_open(one) && !self.seen.contains_key(&one.id);
         missing.extend(words::gone(report.evacuation.gone.iter().filter(unseen)));
         missing.extend(uncertain_elsewhere(report).map(uncertain));
@@ -543,6 +541,17 @@ fn said(text: impl Into<String>) -> Change {
 
 fn is_under_way(vm: &VmInfo) -> bool {
     matches!(vm.state.as_str(), "moving" | "switching" | "committing")
+}
+
+/// One problem for the VMs of a host that have the same reasons.
+fn cannot_leave(blocked: &[&VmInfo]) -> Vec<Problem> {
+    let mut alike = BTreeMap::<_, Vec<&str>>::new();
+    blocked.iter().for_each(|vm| alike.entry((&vm.host, &vm.reasons)).or_default().push(&vm.name));
+    let problem = |((host, reasons), names): ((&String, &Vec<String>), Vec<&str>)| {
+        let names = names.join(", ");
+        compat::problem(&reasons.join("; ")).about(format_args!("{names} cannot leave {host}"))
+    };
+    alike.into_iter().map(problem).collect()
 }
 
 /// What is worth a line about a VM that still has to leave and has failed so often.

@@ -100,7 +100,12 @@ fn data_age(vm: &Vm) -> String {
 }
 
 fn keeps(vm: &Vm) -> String {
-    let Some(keep) = vm.keep else { return "-".into() };
+    // Only the VM's own host knows its settings, but the replica's host knows what it has.
+    let Some(keep) = vm.keep else {
+        return vm
+            .points
+            .map_or("-".into(), |it| format!("{it} point{}", if it == 1 { "" } else { "s" }));
+    };
     let counts = keep.counts().map(|(count, kind)| format!("{count} {kind}"));
     counts.reduce(|all, one| all + ", " + &one).unwrap_or("latest".into())
 }

@@ -220,19 +220,7 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
             .push(Problem::other("no VM matches, so none was protected; see `lifeboat vms`"));
     }
     let say = |text: &str| if args.client.json { Ok(()) } else { print(&legible::name(text)) };
-    for one @ ReplicaInfo { name, host, replica_host, .. } in &changed.replicas {
-        if one.paused {
-            say(&format!(
-                "Replication of {name} to {replica_host} is paused. To continue: lifeboat protect --resume {}",
-                shell::last_argument(name)
-            ))?;
-            continue;
-        }
-        say(&format!("{name} on {host} replicates to {replica_host} {}", origins::terms(one)))?;
-        if !one.excluded_disks.is_empty() {
-            say(&format!("Not replicated: {}.", one.excluded_disks.join(", ")))?;
-        }
-    }
+    settings(&changed.replicas).iter().try_for_each(|line| say(line))?;
     changed.warnings.iter().for_each(|text| remark(&format!("warning: {text}")));
     if args.wait || args.verify {
         let (all, mut of_contents) = (std::mem::take(&mut changed.replicas), Vec::new());
@@ -266,6 +254,37 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
         print_json(&changed)?;
     }
     fail_with(&changed.failures, Code::ProtectFailed)
+}
+
+/// A line for the VMs that have the same hosts and the same settings.
+fn settings(all: &[ReplicaInfo]) -> Vec<String> {
+    let mut alike: Vec<(_, Vec<&str>)> = Vec::new();
+    for one in all {
+        let key =
+            (&one.host, &one.replica_host, one.paused, origins::terms(one), &one.excluded_disks);
+        match alike.iter_mut().find(|it| it.0 == key) {
+            Some(known) => known.1.push(&one.name),
+            None => alike.push((key, vec![&one.name])),
+        }
+    }
+    let mut lines = Vec::new();
+    for ((host, to, is_paused, terms, excluded), names) in alike {
+        let (listed, verb) =
+            (names.join(", "), if names.len() == 1 { "replicates" } else { "replicate" });
+        if is_paused {
+            let dashes = if names.iter().any(|it| it.starts_with('-')) { "-- " } else { "" };
+            let words = Vec::from_iter(names.iter().map(|it| shell::word(it))).join(" ");
+            lines.push(format!(
+                "Replication of {listed} to {to} is paused. To continue: lifeboat protect --resume {dashes}{words}"
+            ));
+            continue;
+        }
+        lines.push(format!("{listed} on {host} {verb} to {to} {terms}"));
+        lines.extend(
+            (!excluded.is_empty()).then(|| format!("Not replicated: {}.", excluded.join(", "))),
+        );
+    }
+    lines
 }
 
 /// Empty, or a clause that names the disks that the replica does not hold.

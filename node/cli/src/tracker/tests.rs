@@ -517,3 +517,14 @@ fn a_recovery_ends_the_wait_for_a_dead_source() {
     over.evacuation.state = "done".to_owned();
     assert_eq!(play.take(&over), (Vec::new(), Verdict::Done));
 }
+
+#[test]
+fn vms_that_are_blocked_alike_are_one_problem() {
+    let blocked = |name, why: &str| VmInfo {
+        reasons: vec![why.into()],
+        ..crate::api::samples::vm(name, "a1", "queued")
+    };
+    let all = [blocked("db", "no room"), blocked("mail", "no pool"), blocked("web", "no room")];
+    let texts = Vec::from_iter(cannot_leave(&all.each_ref()).into_iter().map(String::from));
+    assert_eq!(texts, ["mail cannot leave a1: no pool", "db, web cannot leave a1: no room"]);
+}

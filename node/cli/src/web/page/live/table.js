@@ -33,8 +33,8 @@ export function dataAge({ data_age_s: age, target_s: target, protection }) {
 }
 
 /** @param {PresentVm} vm */
-export function retention({ keep }) {
-  if (!keep) return "–";
+export function retention({ keep, points }) {
+  if (!keep) return points === null ? "–" : `${points}\u00a0${points === 1 ? "point" : "points"}`;
   const kinds = ["recent", "hourly", "daily", "weekly", "monthly"].filter(kind => keep[kind]);
   return kinds.map(kind => `${keep[kind]}\u00a0${kind}`).join(", ") || "latest";
 }
