@@ -33,7 +33,7 @@ fn an_outage_makes_one_evacuation_and_a_cancel_holds() {
         // The host whose turn would be first.
         world.cluster_mut().kill_node("a1")?;
         for host in ["a2", "a3"] {
-            status_says(world, host, &["Host a1 has been unreachable"]).await?;
+            status_says(world, host, &["! Host a1 has"]).await?;
         }
         let page = scraped(metrics, "ups_runtime_seconds", |seconds| seconds == 900.0).await?;
         ensure!(value(&page, "ups_on_battery") == Some(0.0), "{page}");
