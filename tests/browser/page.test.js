@@ -31,7 +31,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
     const { shows, check } = await open(t, await urlOf(demo));
     await until(() => demo.output, /until Ctrl-C/);
     await shows("#headline", "VMs are away from home");
-    await shows(row("web-1"), /^web-1 b1 running a1 /);
+    await shows(row("web-1"), /^web-1 b1 running no, left a1 /);
     await shows("#tasks tbody", /^Evacuation from a to b \w+ done 1 of 1 /);
     await check("demo");
     demo.child.kill("SIGINT");
@@ -224,7 +224,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
     await shows("#work .forecast", "On track Expected to finish 2m before the deadline. 13 GiB to send.");
     await shows("#work .race", "Time needed 2m 10s Until deadline 4m 10s Battery (a1) 20m");
     await shows(row("vm-6"), /^vm-6 a3 migrating yes .* moving to b1, 1 GiB to send$/);
-    await shows(row("vm-1"), /^vm-1 b1 running a1 /);
+    await shows(row("vm-1"), /^vm-1 b1 running no, left a1 /);
     await shows("#hosts", /a1 a alive drained 2 20m .* b1 b alive 5 –/);
     await shows("#link-legend", "a1 a2 a3 current capacity");
     assert.deepEqual([await count("#vms tbody tr"), await count("#timeline rect"), await count("#link-chart path")], [12, 6, 3]);
