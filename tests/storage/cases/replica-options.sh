@@ -19,9 +19,10 @@ expect_refusal 'is confined; rename' lifeboat protect db --to B --every 1s --see
 stop_daemon b1
 sed -i 's/^enforce = true/enforce = false/' "$(config b1)"
 sync_config b1
+# Once the daemon is back, a retry could take the seed at any moment.
+on b1 qemu-img create -q -f qcow2 -F qcow2 -b "$disk" "$IMAGES/clone.qcow2"
 start_daemon b1
 await_contact
-on b1 qemu-img create -q -f qcow2 -F qcow2 -b "$disk" "$IMAGES/clone.qcow2"
 expect_refusal 'is the backing file of' lifeboat protect db --to B --every 1s --seed --wait
 on b1 rm "$IMAGES/clone.qcow2"
 protect db --keep-weekly 4 --keep-monthly 6
