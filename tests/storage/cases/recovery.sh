@@ -40,7 +40,7 @@ eventually page_has_replicas
 eventually metric a1 replica_overdue 0
 eventually metric b1 stored_replica_age_seconds '[0-9]+'
 for command in status doctor; do
-    lifeboat_at b1 "$command" | tee "$WORK/shown"
+    lifeboat_at b1 "$command" --verbose | tee "$WORK/shown"
     grep -qE 'spared .*b1:? +[0-9]+(m?s|m) ' "$WORK/shown"
     grep -qE '^Evacuating site A would take .* now' "$WORK/shown"
 done
