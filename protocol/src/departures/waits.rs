@@ -43,8 +43,8 @@ const STARVED_FOR: Duration = Duration::from_secs(2);
 const TELL_KEPT_FOR: Duration = Duration::from_secs(5);
 
 impl Departure {
-    /// Time has passed. `destination_up`: it is heard; `destination_lost`: it is silent while
-    /// others at its site are heard, so it is not merely cut off. `round_trip`: to it.
+    /// Time has passed. `destination_up`: it is heard; `destination_lost`: it is unreachable, and not
+    /// worth waiting for. `round_trip`: to it.
     pub(crate) fn tick(
         &mut self,
         now: Instant,

@@ -259,8 +259,10 @@ impl Migrations<'_, &mut State> {
                 || self.cluster.membership().lingers(now, to);
             let alive = self.cluster.membership().liveness(now, to) == Liveness::Alive;
             let silent = self.cluster.is_overdue(now, to);
+            // A migration can wait for a link to return, since its guest runs. That of a restart is down meanwhile.
             let lost = !up
-                && (self.cluster.is_down_alone(now, to)
+                && (departure.is_restart()
+                    || self.cluster.is_down_alone(now, to)
                     || !departure.begun() && self.others_answer(now, to));
             let round_trip = self.cluster.membership().peer(to).and_then(|peer| peer.round_trip);
             let state = self.requests.evacuations().get(evacuation).map(|known| known.record.state);

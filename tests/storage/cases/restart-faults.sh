@@ -35,6 +35,8 @@ lifeboat cancel
 expect_back
 
 begin "the destination loses power"
+# The carrier gives up early only on a transfer that has hardly begun.
+sleep 10
 lab power-cut b1
 expect_back
 lifeboat cancel
