@@ -1,7 +1,7 @@
 //! The hosts that could take this host's VMs.
 
 use alloc::vec::Vec;
-use core::ops::Deref;
+use core::{ops::Deref, time::Duration};
 
 use super::{Migrations, State};
 use crate::{
@@ -11,6 +11,9 @@ use crate::{
     time::Instant,
     vm::Vm,
 };
+
+/// Longer than a destination's refusal in a check counts.
+const HOME_IS_READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// A host that accepts this host's VMs.
 #[derive(Debug, Clone, Copy)]
@@ -78,7 +81,22 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     pub(crate) fn takes(&self, now: Instant, target: &Target, vm: &Vm) -> bool {
         memory_needed(vm) <= target.free
             && !self.has_refused(now, vm, target.node)
-            && self.requests.allows(now, vm, target.node)
+            && self.allows(now, vm, target.node)
+    }
+
+    /// Whether a VM of this host may go to a host now.
+    pub(crate) fn allows(&self, now: Instant, vm: &Vm, to: NodeId) -> bool {
+        self.requests.allows(now, vm, to) && !self.awaits_home(now, vm, to)
+    }
+
+    /// Hosts that were off when a restore began come back one by one, and have old copies to undefine first.
+    fn awaits_home(&self, now: Instant, vm: &Vm, instead: NodeId) -> bool {
+        let Some((home, began)) = self.requests.return_of(vm) else { return false };
+        let has_just_returned = |host| {
+            let since = self.cluster.membership().peer(host).map(|it| it.alive_since);
+            since.is_some_and(|it| it > began && now.since(it) < HOME_IS_READY_WITHIN)
+        };
+        home != instead && [home, instead].into_iter().any(has_just_returned)
     }
 
     fn has_refused(&self, now: Instant, vm: &Vm, node: NodeId) -> bool {

@@ -129,7 +129,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         let mut reasons = Refusals::default();
         let failed = self.pending_retry(now, vm.id).map(|retry| retry.reason.as_str());
         for (node, entry) in self.local.directory.nodes() {
-            let is_named = sites.contains(&entry.site) && self.requests.allows(now, vm, node);
+            let is_named = sites.contains(&entry.site) && self.migration.allows(now, vm, node);
             if !is_named || node == self.local.me {
                 continue;
             }

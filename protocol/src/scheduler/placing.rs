@@ -48,7 +48,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
 
     fn fit(&self, now: Instant, vm: VmId, to: NodeId) -> Fit {
         let own = self.host.vms().get(&vm);
-        if own.is_some_and(|vm| !self.requests.allows(now, vm, to)) {
+        if own.is_some_and(|vm| !self.migration.allows(now, vm, to)) {
             return Fit::Blocked;
         }
         let is_checked = self.migration.eligibility().is_in_use() && own.is_some();

@@ -103,6 +103,27 @@ fn the_daemon_fails_a_detached_restore_that_has_passed_over_a_vm() {
 }
 
 #[test]
+fn a_restore_waits_for_hosts_that_return_one_by_one() {
+    run(Sketch { vms: vec![8], destinations: 1, ..Sketch::default() }, async |world| {
+        lifeboat(world, "b1", "evacuate --from a --to b --yes", 0)?;
+        ["a1", "a2"].into_iter().try_for_each(|it| world.cluster_mut().kill_host(it))?;
+        shows(world, "b1", "status", "Site a has been unreachable").await?;
+        lifeboat(world, "b1", "restore --yes --detach", 0)?;
+        for host in ["a2", "a1"] {
+            world.cluster_mut().start_hypervisor(host)?;
+            world.cluster_mut().start_node(host)?;
+            if host == "a2" {
+                // Longer than any restore waits for a home that does not answer.
+                tokio::time::sleep(Duration::from_secs(15)).await;
+            }
+        }
+        lifeboat(world, "b1", "report --follow", 0)?;
+        ensure!(hosts(world).await? == ["a1"], "{:?}", hosts(world).await?);
+        world.all_intact().await
+    });
+}
+
+#[test]
 fn an_evacuation_succeeds_without_a_pinned_vm() {
     run(
         Sketch { vms: vec![8; 2], sources: 1, destinations: 1, ..Sketch::default() },
