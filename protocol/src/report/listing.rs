@@ -10,7 +10,7 @@ use crate::{
     message::{InventoryVm, VmState, frame::Fact},
     restart::{Consent, Power},
     time::Instant,
-    vm::Vm,
+    vm::{RunState, Vm},
 };
 
 /// The first wire version with [`Fact::Needs`].
@@ -68,6 +68,10 @@ impl Report<'_> {
                 reasons.extend(self.migration.duplicate_reason(now, vm.id));
             }
             if let Some(departure) = self.migration.departures().get(vm.id) {
+                if departure.is_gone() && vm.state == RunState::ShutOff {
+                    // Every handover leaves a fenced definition for a moment, which is no problem.
+                    reasons.clear();
+                }
                 reasons.extend(self.migration.outgoing_problems(now, departure));
             }
             if !take(Listed { vm, state, remaining, reasons }) {

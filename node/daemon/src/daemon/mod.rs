@@ -107,7 +107,7 @@ struct Daemon {
 struct Sources {
     background: Background,
     reports: reports::Reports,
-    carrier: UnboundedReceiver<CarrierNews>,
+    carrier: carrier::Inbox,
     transport: tokio::sync::mpsc::Receiver<TransportEvent>,
     journal: tokio::sync::watch::Receiver<JournalState>,
     control: tokio::sync::mpsc::Receiver<Request>,
@@ -146,7 +146,7 @@ impl Daemon {
             tokio::select! {
                 failure = sources.background.failure() => break Err(failure),
                 Some(batch) = sources.reports.next() => self.take_reports(batch),
-                Some(news) = sources.carrier.recv() => self.carrier_news(&news),
+                Some(all) = sources.carrier.next() => all.iter().for_each(|it| self.carrier_news(it)),
                 event = sources.transport.recv() => match event {
                     Some(event) => self.transport_event(event),
                     None => break Err(background::ended("transport")),
@@ -215,6 +215,7 @@ impl Daemon {
             if let Some(batch) = sources.reports.waiting_event() {
                 self.take_reports(batch);
             }
+            sources.carrier.waiting().iter().for_each(|it| self.carrier_news(it));
             // Nor do the journal and the gate: each step of a handover waits for them, and is repeated meanwhile.
             if sources.journal.has_changed().unwrap_or(false) {
                 let state = sources.journal.borrow_and_update().clone();

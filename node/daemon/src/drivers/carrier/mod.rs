@@ -3,6 +3,7 @@
 
 pub mod broker;
 mod hung;
+mod inbox;
 mod log;
 mod meter;
 pub mod process;
@@ -17,7 +18,7 @@ use lifeboat_protocol::{
     output::NoticeKind,
 };
 use tokio::sync::{
-    mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+    mpsc::{UnboundedSender, unbounded_channel},
     watch,
 };
 use tracing::info;
@@ -26,6 +27,7 @@ use super::background::Background;
 use crate::config::Config;
 use crate::{problem, problem::Problem};
 use hung::Patience;
+pub(crate) use inbox::Inbox;
 use meter::Meter;
 use replace::Replacement;
 pub(crate) use supervisor::{CarrierLink, CarrierNews, own_program};
@@ -44,7 +46,7 @@ pub(crate) enum Event {
     PostCopy(MoveId, NodeId),
 }
 
-/// Pass each piece of news from the receiver that [`Self::start`] returns to [`Self::handle`].
+/// Pass each piece of news from the inbox that [`Self::start`] returns to [`Self::handle`].
 pub(crate) struct Carrier {
     config: Arc<Config>,
     link: CarrierLink,
@@ -67,7 +69,7 @@ impl Carrier {
         config: Arc<Config>,
         upstream: SocketAddr,
         background: &mut Background,
-    ) -> (Self, UnboundedReceiver<CarrierNews>) {
+    ) -> (Self, Inbox) {
         let (link, patience) = (CarrierLink::default(), Patience::default());
         let ((news, receiver), is_busy) = (unbounded_channel(), watch::Sender::new(false));
         let supervisor = Supervisor {
@@ -94,7 +96,7 @@ impl Carrier {
             adopted: false,
             config,
         };
-        (carrier, receiver)
+        (carrier, Inbox::new(receiver))
     }
 
     /// Applies a changed configuration. A carrier that was started with other settings is replaced once idle.
