@@ -3,7 +3,8 @@
 
 # KIND:WEIGHT. Some kinds seldom apply, so a weight counts four times until the episode has drawn its kind.
 KINDS=(power_cut:4 power_on:4 reboot:2 partition:2 reconnect:2 evacuate:2 cut_migration:2 restart:3 virsh_migrate:2
-    recover:8 recover_again:8 cut_recovery:4 unfence:6 unfence_former:6 remove:2 rejoin:6 drill:3 replace:4 restore:2 set:2)
+    recover:8 recover_again:8 cut_recovery:4 unfence:6 unfence_former:6 remove:2 rejoin:6 drill:3 replace:4 restore:2 set:2
+    restore_all:3 remove_kept:4)
 
 # isolated[HOST]: no packet reaches it.
 # excluded[HOST/VM]: the operator has confirmed not to recover or unfence the VM there.
@@ -381,6 +382,33 @@ do_restore() {
     home=()
     if PATIENCE=30 operate "$1" restore --yes; then took_effect restore; fi
     cancel_evacuations "$1"
+}
+
+# Runs a command at HOST, during which any host may lose power. Returns its exit code.
+operate_with_cut() { # HOST MILLISECONDS ARGUMENTS...
+    local command
+    (PATIENCE=30 operate "$1" "${@:3}" || exit) &
+    command=$!
+    if ((RANDOM % 2)); then
+        pause_up_to "$2"
+        lab power-cut "${HOSTS[RANDOM % 3]}"
+    fi
+    wait "$command"
+}
+
+can_restore_all() { can_restore "$@"; }
+do_restore_all() {
+    local host
+    home=()
+    if operate_with_cut "$1" 3000 restore --all --yes; then took_effect restore_all; fi
+    for host in "${HOSTS[@]}"; do ! is_usable "$host" || cancel_evacuations "$host"; done
+}
+
+# The operator gives up the writes of earlier instances. Each VM must still have its own.
+can_remove_kept() { can_restore "$@" && compgen -G "$(host_path "$1" "$IMAGES")/$3.*.lifeboat-kept-*" >/dev/null; }
+do_remove_kept() {
+    cp "$WORK/$3.current" "$WORK/$3.flushed"
+    if operate_with_cut "$2" 500 kept --remove --yes "$3"; then took_effect remove_kept; fi
 }
 
 # A change that the command has confirmed survives a power cut.
