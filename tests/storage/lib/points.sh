@@ -22,7 +22,7 @@ expect_marks() { # HOST VM MARKS
 }
 
 daemon_log() { cat "$(host_path "$1" /spawn/lifeboat.log)"; } # HOST
-doctor_says() { grep -F -- "$2" <<<"$(lifeboat_at "$1" doctor 2>&1 || true)"; } # HOST TEXT
+doctor_says() { grep -F -- "$2" <<<"$(lifeboat_at "$1" doctor --verbose 2>&1 || true)"; } # HOST TEXT
 
 expect_no_images() { # HOST
     local files
