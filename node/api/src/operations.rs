@@ -96,6 +96,9 @@ pub struct OperationInfo {
     pub age_ms: u64,
     pub vms_total: usize,
     pub vms_finished: usize,
+    /// Those of them that are blocked, or have failed. An older daemon counts none.
+    #[serde(default)]
+    pub vms_failed: usize,
     /// Why it is active, but has not been able to take a step for a while.
     pub stalled: Option<Problem>,
     /// Whether it waits for [`OperationRequest::ResumeOperation`].

@@ -174,12 +174,26 @@ pub struct Task {
     pub state: TaskState,
     /// Since its start.
     pub age_ms: u64,
+    /// Once it has ended, without the VMs that are blocked or have failed.
     pub vms_done: usize,
     /// Null while a host's VMs are not known, and for a cancelled or restored evacuation.
     pub vms_total: Option<usize>,
     pub time_left_ms: Option<u64>,
+    /// Only for an active evacuation or restore.
+    pub forecast: Option<Forecast>,
     /// Why it has failed or stalled. Once it has ended, this is history.
     pub failure: Option<Problem>,
+}
+
+/// Whether the VMs will arrive in time.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Forecast {
+    /// Neutral if no limit or no estimate is known.
+    pub level: Severity,
+    /// A few words.
+    pub headline: String,
+    /// A sentence or two.
+    pub detail: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

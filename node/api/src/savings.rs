@@ -35,6 +35,8 @@ pub struct FullReport {
     /// As far as the answering daemon has seen its sources on battery.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub battery: Vec<super::outage::BatteryPoint>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restore: bool,
     /// Only for a restore that is done.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<super::steering::Restored>,

@@ -8,7 +8,7 @@ use super::failure::Failure;
 use super::output::{can_redraw, is_verbose, print, print_json_line, remark};
 use super::tracker::Change;
 use crate::api::Report;
-use crate::render::{bars::Bars, problems::with_code, words::moment};
+use crate::render::{bars::Bars, present::some_names, problems::with_code, words::moment};
 
 /// How progress is shown.
 pub(super) enum Display {
@@ -30,8 +30,13 @@ impl Display {
         }
     }
 
-    /// Says that something changed.
-    pub(super) fn change(&self, change: &Change) -> Result<(), Failure> {
+    /// Says what has changed. Only JSON has a line for each of the VMs that one cause blocks.
+    pub(super) fn changes(&self, all: Vec<Change>) -> Result<(), Failure> {
+        let all = if matches!(self, Self::Json) { all } else { merged(all) };
+        all.iter().try_for_each(|it| self.change(it))
+    }
+
+    fn change(&self, change: &Change) -> Result<(), Failure> {
         let now = moment(SystemTime::now());
         match self {
             Self::Json => {
@@ -80,5 +85,49 @@ impl Display {
         if let Self::Bars(bars) = self {
             bars.close();
         }
+    }
+}
+
+/// One change for the VMs of which the same is said.
+fn merged(all: Vec<Change>) -> Vec<Change> {
+    let mut groups: Vec<(Change, Vec<String>)> = Vec::new();
+    for one in all {
+        let name = one.vm.clone();
+        let is_alike = |it: &Change| it.predicate.is_some() && it.predicate == one.predicate;
+        match groups.iter_mut().find(|it| is_alike(&it.0)) {
+            Some((_, names)) => names.extend(name),
+            None => groups.push((one, Vec::from_iter(name))),
+        }
+    }
+    let change = |(first, names): (Change, Vec<String>)| match &first.predicate {
+        Some(said) => Change { text: format!("{} {said}", some_names(&names, false)), ..first },
+        None => first,
+    };
+    groups.into_iter().map(change).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+    use crate::{
+        api::{VmInfo, samples},
+        tracker::Tracker,
+    };
+
+    #[test]
+    fn vms_that_one_cause_blocks_share_a_line() {
+        let blocked = |(name, why): (&str, &str)| VmInfo {
+            reasons: vec![why.into()],
+            ..samples::vm(name, "a1", "queued")
+        };
+        let waiting = [("app", "no memory"), ("db", "a device"), ("web", "no memory")].map(blocked);
+        let report = Report { waiting: waiting.into(), arrived: Vec::new(), ..samples::report() };
+        let (changes, _) = Tracker::default().take(Instant::now(), &report);
+        assert_eq!(
+            Vec::from_iter(merged(changes).into_iter().map(|it| it.text)),
+            ["app, web cannot leave a1 now: no memory", "db cannot leave a1 now: a device"]
+        );
     }
 }

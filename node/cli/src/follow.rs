@@ -214,9 +214,7 @@ async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, 
                 }
                 let recovered = tracker.take_recovered(&full.recovered);
                 let (changes, verdict) = tracker.take(Instant::now(), &full.report);
-                for change in recovered.iter().chain(&changes) {
-                    display.change(change)?;
-                }
+                display.changes([recovered, changes].concat())?;
                 display.progress(&full.report);
                 if full.report.evacuation.remaining_ms.is_some_and(|left| left < 3_000) {
                     pause = NEAR_THE_END;

@@ -1,6 +1,6 @@
 //! `lifeboat policy`: shows and changes VMs' policies.
 
-use std::{path::Path, time::Duration};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use clap::{Args, ValueEnum, builder::BoolishValueParser, value_parser};
 use lifeboat_protocol::restart::Consent;
@@ -265,11 +265,7 @@ fn render(policies: &[PolicyInfo]) -> String {
     let rounds = policies.iter().flat_map(|one| {
         let set = [("quiesce", one.quiesce), ("track-changes", one.track_changes)];
         set.into_iter().filter_map(move |(name, value)| {
-            Some(format!(
-                "{} replicates with {name} {}.",
-                one.name,
-                if value? { "yes" } else { "no" }
-            ))
+            Some((&*one.name, format!("rounds with {name} {}", if value? { "yes" } else { "no" })))
         })
     });
     let services = policies.iter().filter_map(|one| {
@@ -287,13 +283,36 @@ fn render(policies: &[PolicyInfo]) -> String {
             .into_iter()
             .flatten()
             .reduce(|all, part| all + "; " + &part)
-            .map(|all| format!("{}: {all}.", one.name))
+            .map(|all| (&*one.name, all))
     });
     [text(made)]
         .into_iter()
-        .chain(services)
-        .chain(rounds)
+        .chain(merged(services))
+        .chain(merged(rounds))
         .chain(problems)
         .collect::<Vec<_>>()
         .join("\n")
+}
+
+/// One line for the VMs that share a text.
+fn merged<'a>(all: impl Iterator<Item = (&'a str, String)>) -> impl Iterator<Item = String> {
+    let mut alike = BTreeMap::<String, Vec<&str>>::new();
+    all.for_each(|(name, text)| alike.entry(text).or_default().push(name));
+    let mut lines = Vec::from_iter(alike);
+    lines.sort_by_key(|(_, names)| names[0]);
+    lines.into_iter().map(|(text, names)| format!("{}: {text}.", names.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn vms_with_the_same_settings_share_a_line() {
+        let all = [("app", "timeout 5s"), ("db", "ready by tcp:7"), ("web", "timeout 5s")];
+        assert_eq!(
+            Vec::from_iter(merged(all.into_iter().map(|(name, text)| (name, text.to_owned())))),
+            ["app, web: timeout 5s.", "db: ready by tcp:7."]
+        );
+    }
 }

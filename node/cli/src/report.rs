@@ -128,7 +128,7 @@ fn vm_problems(report: &Report) -> Vec<Problem> {
 
 fn render(full: &FullReport, is_verbose: bool) -> String {
     let FullReport { report, savings, recovered, .. } = full;
-    let mut out = heading(&report.evacuation);
+    let mut out = heading(&report.evacuation, full.is_restore);
     if !report.arrived.is_empty() {
         let table = if is_verbose { table_of_arrivals(full) } else { brief_arrivals(full) };
         let _ = write!(out, "\n\nARRIVED\n{table}");
@@ -173,9 +173,10 @@ fn render(full: &FullReport, is_verbose: bool) -> String {
     out
 }
 
-fn heading(one: &EvacuationInfo) -> String {
+fn heading(one: &EvacuationInfo, is_restore: bool) -> String {
+    let (kind, of) = if is_restore { ("restore", "from") } else { ("evacuation", "of") };
     let mut out = format!(
-        "evacuation {} of {} to {}: {}, started on {} {} ago",
+        "{kind} {} {of} {} to {}: {}, started on {} {} ago",
         one.id,
         one.from.join(", "),
         one.to.join(", "),

@@ -46,6 +46,9 @@ pub(super) struct Change {
     /// Whether it is a routine step, for which only `--verbose` has a line.
     #[serde(skip)]
     pub(super) is_detail: bool,
+    /// The text after the VM's name, if other VMs may share it.
+    #[serde(skip)]
+    pub(super) predicate: Option<String>,
 }
 
 /// How the evacuation stands.
@@ -123,6 +126,7 @@ impl Tracker {
                     state: Some("recovered".to_owned()),
                     text: one.problem().into(),
                     is_detail: false,
+                    predicate: None,
                 });
             }
         }
@@ -180,6 +184,7 @@ impl Tracker {
             state: Some("resting".to_owned()),
             text: format!("{} runs on {}", gone.name, gone.host),
             is_detail: false,
+            predicate: None,
         })
         .collect()
     }
@@ -340,6 +345,7 @@ impl Tracker {
                 state: Some(state.to_owned()),
                 text,
                 is_detail: false,
+                predicate: None,
             });
         }
     }
@@ -536,7 +542,14 @@ fn is_left_over(vm: &VmInfo) -> bool {
 }
 
 fn said(text: impl Into<String>) -> Change {
-    Change { vm: None, vm_id: None, state: None, text: text.into(), is_detail: false }
+    Change {
+        vm: None,
+        vm_id: None,
+        state: None,
+        text: text.into(),
+        is_detail: false,
+        predicate: None,
+    }
 }
 
 fn is_under_way(vm: &VmInfo) -> bool {
@@ -567,14 +580,20 @@ fn changed(before: Option<&VmInfo>, vm: &VmInfo, failures: u32) -> Option<Change
         FAILS_AGAIN => " (further attempts are not listed)",
         _ => "",
     };
+    let mut predicate = None;
     let text = match vm.state.as_str() {
         // Reasons are long and their figures change all the time: said when they begin.
         "resting" if is_left_over(vm) => {
             before.is_none().then(|| format!("{name} stays on {host}: {reasons}"))
         }
-        "failed" | "queued" | "resting" if !reasons.is_empty() => (!was_kept
-            || (vm.state == "failed" && !same_state))
-            .then(|| format!("{name} cannot leave {host} now{again}: {reasons}")),
+        "failed" | "queued" | "resting" if !reasons.is_empty() => {
+            (!was_kept || (vm.state == "failed" && !same_state)).then(|| {
+                format!(
+                    "{name} {}",
+                    predicate.insert(format!("cannot leave {host} now{again}: {reasons}"))
+                )
+            })
+        }
         UNCERTAIN if before.is_none_or(|before| before.reasons != vm.reasons) => {
             Some(uncertain(vm).into())
         }
@@ -588,7 +607,14 @@ fn changed(before: Option<&VmInfo>, vm: &VmInfo, failures: u32) -> Option<Change
     }?;
     let vm_id = Some(vm.id.clone());
     let is_detail = vm.state == "switching" && !vm.endless;
-    Some(Change { vm: Some(name.clone()), vm_id, state: Some(vm.state.clone()), text, is_detail })
+    Some(Change {
+        vm: Some(name.clone()),
+        vm_id,
+        state: Some(vm.state.clone()),
+        text,
+        is_detail,
+        predicate,
+    })
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use crate::{
         present::{Cause, Protection, Severity, Step, Vm, VmState},
         survival::{Level, Outcome},
     },
-    cluster, commands, legible,
+    cluster, commands,
     outage::Outage,
     problem,
     problem::Problem,
@@ -58,17 +58,42 @@ impl Groups {
     }
 }
 
+/// A cause, and the VMs whose next step it may be.
+#[derive(Clone)]
+pub(crate) struct Concern {
+    cause: Cause,
+    /// Their UUIDs, or their names where the facts have no UUID.
+    keys: BTreeSet<String>,
+}
+
+impl Concern {
+    /// `vms`: the key and the name of each.
+    pub(crate) fn new<'a>(
+        level: Severity,
+        problem: Problem,
+        vms: impl IntoIterator<Item = (&'a String, &'a String)>,
+    ) -> Self {
+        let vms = BTreeMap::from_iter(vms);
+        let cause = Cause { level, problem, vms: vms.values().map(|it| (*it).clone()).collect() };
+        Self { cause, keys: vms.into_keys().cloned().collect() }
+    }
+
+    fn has(&self, vm: &Vm) -> bool {
+        self.keys.contains(&vm.id) || self.keys.contains(&vm.name)
+    }
+}
+
 pub(crate) fn find(facts: &Facts, outages: &[Outage], rows: &mut [Row<'_>]) -> Vec<Cause> {
     let mut causes = whereabouts(facts);
-    causes.extend(outages.iter().map(|it| it.cause.clone()));
+    causes.extend(outages.iter().map(|it| it.concern.clone()));
     causes.extend(fences(facts));
-    causes.extend((!facts.late.is_empty()).then(|| Cause {
-        level: Severity::Bad,
-        problem: words::not_in_time(facts.late.iter()),
-        vms: facts.late.iter().map(|it| it.name.clone()).collect(),
+    let late = Vec::from_iter(facts.reports.iter().flat_map(|it| &it.report.late));
+    causes.extend((!late.is_empty()).then(|| {
+        let vms = late.iter().map(|it| (&it.id, &it.name));
+        Concern::new(Severity::Bad, words::not_in_time(late.iter().copied()), vms)
     }));
     let general = cluster::beside_outages(&facts.status, &facts.peers).into_iter();
-    let general = general.filter(|it| it.code != Code::DeadlineAtRisk || facts.late.is_empty());
+    let general = general.filter(|it| it.code != Code::DeadlineAtRisk || late.is_empty());
     let stalled = facts.operations.iter().filter_map(|it| it.stalled.clone());
     let suspected = facts.status.hosts.iter().filter(|it| it.state == "suspected");
     let suspected = Vec::from_iter(suspected.map(|it| &*it.name));
@@ -78,19 +103,16 @@ pub(crate) fn find(facts: &Facts, outages: &[Outage], rows: &mut [Row<'_>]) -> V
             "no answer from {hosts} for a few seconds; watch `lifeboat status`"
         )
     });
-    causes.extend(general.chain(stalled).chain(suspected).map(|problem| Cause {
-        level: severity(&problem),
-        problem,
-        vms: Vec::new(),
-    }));
-    let unprotected = unprotected(facts, rows);
+    let general = general.chain(stalled).chain(suspected);
+    causes.extend(general.map(|problem| Concern::new(severity(&problem), problem, [])));
+    causes.extend(unprotected(facts, rows));
 
     let mut groups = Groups::default();
     for row in rows.iter_mut() {
         let own = steps::of(facts, row);
         own.iter().for_each(|(level, problem)| groups.add(*level, &row.vm.name, problem.clone()));
-        let shared = causes.iter().chain(&unprotected).filter(|it| it.vms.contains(&row.vm.name));
-        let shared = shared.map(|it| (it.level, it.problem.clone()));
+        let shared = causes.iter().filter(|it| it.has(&row.vm));
+        let shared = shared.map(|it| (it.cause.level, it.cause.problem.clone()));
         // Of equal ones, the first counts.
         advise(facts, row, shared.chain(own).min_by_key(|it| Reverse(it.0)));
     }
@@ -104,7 +126,7 @@ pub(crate) fn find(facts: &Facts, outages: &[Outage], rows: &mut [Row<'_>]) -> V
         let trouble = Trouble::of(one).map(Problem::from);
         trouble.into_iter().for_each(|it| groups.add(Severity::Warning, &title(one), it));
     }
-    causes.extend(unprotected.into_iter().chain(groups.causes()));
+    let mut causes = Vec::from_iter(causes.into_iter().map(|it| it.cause).chain(groups.causes()));
     for cause in &mut causes {
         cause.problem = cause.problem.legible();
         cause.vms.sort();
@@ -184,41 +206,44 @@ fn advise(facts: &Facts, row: &mut Row<'_>, worst: Option<(Severity, Problem)>) 
 }
 
 /// The VMs that run twice, have several owners, are in doubt or may never arrive.
-fn whereabouts(facts: &Facts) -> Vec<Cause> {
+fn whereabouts(facts: &Facts) -> Vec<Concern> {
     let status = &facts.status;
-    let conflicts = facts.peers.conflicts.iter().map(|it| (&it.name, it.problem()));
-    let doubles = status.doubles.iter().map(|it| (&it.name, words::runs_twice(it)));
-    let in_doubt = status.uncertain.iter().map(|it| (&it.name, words::uncertain(it)));
-    let endless = status.endless.iter().map(|it| (&it.name, words::endless(it)));
+    let conflicts = facts.peers.conflicts.iter().map(|it| (&it.id, &it.name, it.problem()));
+    let doubles = status.doubles.iter().map(|it| (&it.name, &it.name, words::runs_twice(it)));
+    let in_doubt = status.uncertain.iter().map(|it| (&it.id, &it.name, words::uncertain(it)));
+    let endless = status.endless.iter().map(|it| (&it.id, &it.name, words::endless(it)));
     let bad = conflicts.chain(doubles).chain(in_doubt).map(|it| (Severity::Bad, it));
     by_code(bad.chain(endless.map(|it| (Severity::Warning, it))))
 }
 
-/// For problems that name their VM.
-fn by_code<'a>(all: impl Iterator<Item = (Severity, (&'a String, Problem))>) -> Vec<Cause> {
-    let mut causes: Vec<Cause> = Vec::new();
-    for (level, (name, problem)) in all {
-        match causes.iter_mut().find(|it| it.problem.code_name() == problem.code_name()) {
-            Some(known) if known.vms.contains(name) => {}
-            Some(known) => known.vms.push(name.clone()),
-            None => causes.push(Cause { level, problem, vms: vec![name.clone()] }),
+/// For problems that name their VM. Each comes with the VM's key and name.
+fn by_code<'a>(
+    all: impl Iterator<Item = (Severity, (&'a String, &'a String, Problem))>,
+) -> Vec<Concern> {
+    let mut found: Vec<Concern> = Vec::new();
+    for (level, (key, name, problem)) in all {
+        match found.iter_mut().find(|it| it.cause.problem.code_name() == problem.code_name()) {
+            Some(known) => {
+                known.cause.vms.extend(known.keys.insert(key.clone()).then(|| name.clone()))
+            }
+            None => found.push(Concern::new(level, problem, [(key, name)])),
         }
     }
-    causes
+    found
 }
 
 /// The VMs that are kept from starting on this host, unless a migration or a recovery does that on its way.
-fn fences(facts: &Facts) -> Vec<Cause> {
+fn fences(facts: &Facts) -> Vec<Concern> {
     let conflicts = BTreeSet::from_iter(facts.peers.conflicts.iter().map(|it| &it.name));
     let lasting = facts.fences.iter().filter(|(name, fence)| {
         !matches!(fence, Fence::Migrating(_) | Fence::Recovering(_)) && !conflicts.contains(name)
     });
     let mut causes = by_code(lasting.map(|(name, fence)| {
         let level = if fence.code() == Code::VmFenced { Severity::Warning } else { Severity::Bad };
-        (level, (name, Trouble::of_fence(name, fence).into()))
+        (level, (name, name, Trouble::of_fence(name, fence).into()))
     }));
-    for cause in causes.iter_mut().filter(|it| it.problem.code == Code::VmHeld && it.vms.len() > 1)
-    {
+    let all = causes.iter_mut().map(|it| &mut it.cause);
+    for cause in all.filter(|it| it.problem.code == Code::VmHeld && it.vms.len() > 1) {
         let awaited = cause.vms.iter().flat_map(|name| match &facts.fences[name] {
             Fence::Held(hosts) => &hosts[..],
             _ => &[],
@@ -237,7 +262,7 @@ fn fences(facts: &Facts) -> Vec<Cause> {
 }
 
 /// One cause for each site whose VMs lack replicas.
-fn unprotected(facts: &Facts, rows: &[Row<'_>]) -> Vec<Cause> {
+fn unprotected(facts: &Facts, rows: &[Row<'_>]) -> Vec<Concern> {
     let mut sites = BTreeMap::<&str, Vec<&Vm>>::new();
     for row in rows.iter().filter(|it| steps::needs_replica(facts, it)) {
         sites.entry(row.vm.site.as_deref().unwrap_or_default()).or_default().push(&row.vm);
@@ -261,8 +286,7 @@ fn unprotected(facts: &Facts, rows: &[Row<'_>]) -> Vec<Cause> {
             VmUnprotected,
             "{subject} no replica, and would be lost with site {site}. {advice}"
         );
-        let vms = vms.iter().map(|it| legible::name(&it.name)).collect();
-        Some(Cause { level: Severity::Warning, problem, vms })
+        Some(Concern::new(Severity::Warning, problem, vms.iter().map(|it| (&it.id, &it.name))))
     };
     sites.into_iter().filter_map(cause).collect()
 }

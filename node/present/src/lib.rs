@@ -12,6 +12,7 @@ mod causes;
 pub mod cluster;
 mod commands;
 mod outage;
+pub mod outlook;
 mod rows;
 mod situation;
 mod steps;
@@ -31,6 +32,7 @@ use lifeboat_api::{
     present::{Present, Severity},
     problem,
     replicas::Replicas,
+    savings::FullReport,
     steering::Whereabouts,
     survival::Survival,
 };
@@ -42,8 +44,8 @@ pub struct Facts {
     pub status: Status,
     pub peers: PeerData,
     pub vms: Vec<VmInfo>,
-    /// The VMs that an active evacuation is not expected to move in time.
-    pub late: Vec<api::LateInfo>,
+    /// Of the active evacuations and restores.
+    pub reports: Vec<FullReport>,
     pub whereabouts: Whereabouts,
     /// `None` if they could not be listed.
     pub replicas: Option<Replicas>,
@@ -57,9 +59,10 @@ pub struct Facts {
 }
 
 pub fn describe(facts: &Facts) -> Present {
-    let (mut rows, tasks) = (rows::collect(facts), tasks::list(facts));
+    let mut rows = rows::collect(facts);
     let outages = outage::find(facts, &rows);
     let causes = causes::find(facts, &outages, &mut rows);
+    let tasks = tasks::list(facts, &causes);
     let (situation, level, headline, summary) =
         situation::judge(facts, &rows, &outages, &causes, &tasks);
     let mut vms = Vec::from_iter(rows.into_iter().map(|it| it.vm));

@@ -9,9 +9,10 @@ use crate::{
     api::{
         HostInfo,
         peer_data::Reachability,
-        present::{Cause, Protection, Severity, VmState},
+        present::{Protection, Severity, VmState},
         survival::Outcome,
     },
+    causes::Concern,
     problem::Problem,
     render::{replicas::span, words::vms},
     rows::Row,
@@ -27,7 +28,7 @@ pub(crate) struct Outage {
     pub(crate) can_recover: bool,
     /// How long it has lasted, and what a recovery would do.
     pub(crate) summary: String,
-    pub(crate) cause: Cause,
+    pub(crate) concern: Concern,
 }
 
 pub(crate) fn find(facts: &Facts, rows: &[Row<'_>]) -> Vec<Outage> {
@@ -96,12 +97,9 @@ fn describe(facts: &Facts, rows: &[Row<'_>], site: &str, silent: &[&HostInfo]) -
         (false, false) => (Code::HostUnreachable, Severity::Bad),
         (false, true) => (Code::HostUnreachable, Severity::Warning),
     };
-    let cause = Cause {
-        level,
-        problem: Problem::new(code, sentences.join(" ")),
-        vms: down.iter().chain(&waiting).map(|it| it.vm.name.clone()).collect(),
-    };
-    Outage { headline, has_vms: !down.is_empty(), can_recover, summary, cause }
+    let concerned = down.iter().chain(&waiting).map(|it| (&it.vm.id, &it.vm.name));
+    let concern = Concern::new(level, Problem::new(code, sentences.join(" ")), concerned);
+    Outage { headline, has_vms: !down.is_empty(), can_recover, summary, concern }
 }
 
 /// What a recovery would do for these VMs, and whether one is worth trying.

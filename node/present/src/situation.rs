@@ -42,7 +42,9 @@ pub(crate) fn judge(
         Situation::Prepared => Severity::Good,
         _ => Severity::Neutral,
     };
-    (situation, causes.iter().map(|it| it.level).fold(least, Severity::max), headline, summary)
+    let forecasts = tasks.iter().flat_map(|it| &it.forecast).map(|it| it.level);
+    let level = causes.iter().map(|it| it.level).chain(forecasts).fold(least, Severity::max);
+    (situation, level, headline, summary)
 }
 
 fn count(rows: &[Row<'_>], is: impl Fn(&Row<'_>) -> bool) -> usize {
@@ -65,7 +67,10 @@ fn progress(tasks: &[Task], kinds: &[TaskKind]) -> Option<String> {
         let Task { title, vms_done: done, .. } = task;
         let total = task.vms_total.map_or(vms(*done), |all| format!("{done} of {}", vms(all)));
         let left = task.time_left_ms.map(|ms| format!(", with about {} left", time(ms)));
-        format!("{title}: {total} done{}.", left.unwrap_or_default())
+        let forecast = task.forecast.as_ref().filter(|it| it.level != Severity::Neutral);
+        let forecast = forecast.map(|it| format!(" {}. {}", it.headline, it.detail));
+        let [left, forecast] = [left, forecast].map(Option::unwrap_or_default);
+        format!("{title}: {total} done{left}.{forecast}")
     });
     sentences.reduce(|all, one| all + " " + &one)
 }

@@ -5,21 +5,37 @@ use crate::{
     api::{
         EvacuationInfo,
         operations::{Kind, OperationInfo, State},
-        present::{Task, TaskKind, TaskState},
+        present::{Cause, Forecast, Severity, Task, TaskKind, TaskState},
     },
     legible,
+    outlook::{Level, Outlook},
     render::words::time_left,
 };
 
-pub(crate) fn list(facts: &Facts) -> Vec<Task> {
+pub(crate) fn list(facts: &Facts, causes: &[Cause]) -> Vec<Task> {
     let evacuations = facts.status.evacuations.iter().filter(|it| it.merged_into.is_none());
-    let mut all = Vec::from_iter(evacuations.map(|it| of_evacuation(facts, it)));
+    let mut all = Vec::from_iter(evacuations.map(|it| of_evacuation(facts, causes, it)));
     all.extend(facts.operations.iter().map(of_operation));
     all.sort_by_key(|it| it.age_ms);
     all
 }
 
-fn of_evacuation(facts: &Facts, one: &EvacuationInfo) -> Task {
+fn forecast(facts: &Facts, causes: &[Cause], id: &str) -> Option<Forecast> {
+    let report = facts.reports.iter().find(|it| it.report.evacuation.id == id)?;
+    let problems = Vec::from_iter(causes.iter().map(|it| it.problem.clone()));
+    let is_partial = facts.peers.selections.contains_key(id);
+    let Outlook { level, headline, detail, .. } =
+        Outlook::new(report, Vec::new(), &facts.status, &problems, is_partial);
+    let level = match level {
+        Level::Bad => Severity::Bad,
+        Level::Warning => Severity::Warning,
+        Level::Neutral => Severity::Neutral,
+        Level::Good => Severity::Good,
+    };
+    Some(Forecast { level, headline, detail: legible::name(&detail) })
+}
+
+fn of_evacuation(facts: &Facts, causes: &[Cause], one: &EvacuationInfo) -> Task {
     let (from, to) = (one.from.join(", "), one.to.join(", "));
     let (kind, title) = match facts.whereabouts.restores.contains(&one.id) {
         true => (TaskKind::Restore, format!("Restore to {to}")),
@@ -44,6 +60,7 @@ fn of_evacuation(facts: &Facts, one: &EvacuationInfo) -> Task {
         vms_done,
         vms_total,
         time_left_ms: time_left(one).filter(|_| state == TaskState::Active),
+        forecast: forecast(facts, causes, &one.id),
         failure: None,
     }
 }
@@ -67,9 +84,14 @@ fn of_operation(one: &OperationInfo) -> Task {
         title: name.into(),
         state,
         age_ms: one.age_ms,
-        vms_done: one.vms_finished,
+        vms_done: one.vms_finished.saturating_sub(if state.has_ended() {
+            one.vms_failed
+        } else {
+            0
+        }),
         vms_total: Some(one.vms_total),
         time_left_ms: None,
+        forecast: None,
         failure: one.stalled.as_ref().or(one.failure.as_ref()).map(|it| it.legible()),
     }
 }

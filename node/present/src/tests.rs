@@ -50,7 +50,7 @@ fn prepared() -> Facts {
         status: Status { node: b1.clone(), site: "b".into(), ..samples::status() },
         peers: PeerData::default(),
         vms: names.iter().map(listed).collect(),
-        late: Vec::new(),
+        reports: Vec::new(),
         whereabouts: Whereabouts::default(),
         replicas: Some(Replicas {
             replicas: names.iter().map(replica).collect(),
@@ -211,6 +211,7 @@ fn a_recovery_shows_its_progress_and_then_its_result() {
         age_ms: 5,
         vms_total: VMS,
         vms_finished: 0,
+        vms_failed: 0,
         stalled: None,
         needs_key: false,
         failure: None,
@@ -228,6 +229,20 @@ fn a_recovery_shows_its_progress_and_then_its_result() {
     assert_eq!((&*now.summary, now.level, now.causes.len()), (expected, Severity::Warning, 1));
     assert!(now.vms.iter().all(|it| (&*it.host, it.state) == ("b1", VmState::Running)), "{now:?}");
     assert_eq!(now.vms.len(), VMS);
+
+    let task = &mut facts.operations[0];
+    (task.state, task.vms_finished, task.vms_failed) = (State::Failed, VMS, 1);
+    assert_eq!(describe(&facts).tasks[0].vms_done, VMS - 1);
+}
+
+#[test]
+fn a_vm_does_not_get_the_step_of_its_namesake() {
+    let mut facts = prepared();
+    facts.unprotect(1, Level::Warning);
+    facts.vms[..2].iter_mut().for_each(|it| it.name = "twin".into());
+    let now = describe(&facts);
+    let with_step = now.vms.iter().filter(|it| it.next_step.is_some()).map(|it| &*it.id);
+    assert_eq!(Vec::from_iter(with_step), ["vm 01"]);
 }
 
 #[test]
@@ -286,10 +301,13 @@ fn a_power_failure_is_an_emergency_until_the_vms_are_expected_to_leave_in_time()
     facts.status.evacuations.push(samples::evacuation());
     let now = describe(&facts);
     assert_eq!((now.situation, now.level), (Situation::Migrating, Severity::Warning));
-    facts.late.push(samples::late("vm 07", 9000, "power"));
+    let late = api::LateInfo { id: "vm 07".into(), ..samples::late("vm 07", 9000, "power") };
+    let report = api::Report { late: vec![late], ..samples::report() };
+    facts.reports.push(serde_json::from_value(serde_json::json!(report)).unwrap());
     let now = describe(&facts);
     assert_eq!(
         (&*now.vms[0].name, now.vms[0].level, now.level),
         ("vm 07", Severity::Bad, Severity::Bad)
     );
+    assert!(now.summary.ends_with(" At risk. 1 VM may not make it."), "{}", now.summary);
 }

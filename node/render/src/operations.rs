@@ -8,7 +8,7 @@ use super::{
     words::{short, time},
 };
 use crate::{
-    api::operations::{OperationInfo, State},
+    api::operations::{Kind, OperationInfo, State},
     legible,
 };
 
@@ -26,9 +26,11 @@ fn lacks_only_readiness(one: &OperationInfo) -> bool {
         && one.failure.as_ref().is_some_and(|it| it.code == Code::ServiceNotReady)
 }
 
-/// Whether it has carried out every step, so that its results say all about its VMs.
+/// Whether its results say all about its VMs. A test changes none, but a failed recovery may have stopped some.
 pub fn is_complete(one: &OperationInfo) -> bool {
-    one.state == State::Done || lacks_only_readiness(one)
+    one.state == State::Done
+        || one.state == State::Failed && one.kind == Kind::Test
+        || lacks_only_readiness(one)
 }
 
 pub fn operation_table<'a>(all: impl IntoIterator<Item = &'a OperationInfo>) -> String {
@@ -59,7 +61,7 @@ pub fn operation(one: &OperationInfo) -> String {
 pub fn heading(one: &OperationInfo) -> String {
     let OperationInfo { id, command, host, .. } = one;
     legible::name(&format!(
-        "operation {id} (`{command}`): {}, started on {host} {} ago",
+        "task {id} (`{command}`): {}, started on {host} {} ago",
         state(one).0,
         time(one.age_ms)
     ))

@@ -65,6 +65,8 @@ pub fn vms(vms: &[Vm], all: bool) -> String {
             keeps(vm),
             match &vm.last_test {
                 Some(test) => last_test(test),
+                // The host of its former replica knows of the earlier tests.
+                None if vm.points.is_some() && vm.home.is_some() => "not since it left".into(),
                 None if vm.points.is_some() => "never".into(),
                 None => "-".into(),
             },

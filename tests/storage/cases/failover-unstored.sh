@@ -17,7 +17,7 @@ operations=$(host_path b1 /var/lib/lifeboat/operations)
 touch "$operations"
 isolate A
 eventually failover_is b1 db blocked
-says b1 failover '.vms[0] | tostring | test("cannot store the operation")'
+says b1 failover '.vms[0] | tostring | test("cannot store the task")'
 eventually has_event b1 'db.*cannot store the operation.*failover-blocked'
 expect_history db 'start a1, stop a1'
 

@@ -45,7 +45,7 @@ echo "== an administrator starts a replaced VM again, and the signatures expire"
 hold_boot app
 id=$(lifeboat_at c1 recover app db web --replace --yes --detach --json "${key[@]}" | jq -er .operation)
 await_held_boot app
-expect_refusal "operation $id is recovering it" lifeboat recover db --replace --dry-run
+expect_refusal "task $id is recovering it" lifeboat recover db --replace --dry-run
 crash_daemon c1
 allow_boot app
 virsh_at a1 "define $WORK/web.xml; start web"

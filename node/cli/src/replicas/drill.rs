@@ -42,7 +42,9 @@ pub(super) async fn run(
     if let Some(file) = html {
         write_page(file, None, daemon).await.map_err(Failure::Usage)?;
     }
-    remark("Booting test copies on isolated networks, and waiting for their checks.");
+    remark(
+        "Booting test copies on isolated networks. Each has 3 minutes to pass its check, unless its policy has a --ready-timeout.",
+    );
     let all: Tests = request(daemon, &PointRequest::Test(test)).await?;
     match &all.operation {
         Some(id) if detach => operation::detach(id, &all, json),

@@ -60,7 +60,7 @@ pub(super) fn detach(id: &str, answer: &impl serde::Serialize, json: bool) -> Re
 fn goes_on(id: &str) -> String {
     let id = legible::name(id);
     format!(
-        "operation {id} continues. `lifeboat report --follow {id}` follows it, and `lifeboat cancel {id}` ends it"
+        "task {id} continues. `lifeboat report --follow {id}` follows it, and `lifeboat cancel {id}` ends it"
     )
 }
 
@@ -100,7 +100,7 @@ async fn watch(daemon: &Daemon, id: &str) -> Result<OperationReport, Failure> {
                 has_given_key = false;
                 let since: &Instant = lost_at.get_or_insert_with(|| {
                     progress.remark(&format!(
-                        "The daemon does not answer. The operation continues when it is back; reconnecting for up to {}s.",
+                        "The daemon does not answer. The task continues when it is back; reconnecting for up to {}s.",
                         SEARCH.as_secs()
                     ));
                     Instant::now()
@@ -226,21 +226,22 @@ pub(crate) async fn report(
 /// `lifeboat cancel ID`. Waits for the step in progress, since that decides the state of its VM.
 pub(crate) async fn cancel(daemon: &Daemon, id: &str, args: &CancelArgs) -> Result<(), Failure> {
     if args.abort {
-        let why = "--abort is for evacuations; an operation ends after its step in progress, so leave it out";
+        let why =
+            "--abort is for evacuations; a task ends after its step in progress, so leave it out";
         return Err(Failure::Usage(why.into()));
     }
     let request = OperationRequest::CancelOperation { id: id.to_owned() };
     let mut report: OperationReport = daemon.ask(&request).await.map_err(reworded)?;
     let id = legible::name(&report.info.id);
     if report.info.state == State::Cancelling {
-        remark(&format!("Operation {id} is cancelled, and ends after the step in progress."));
+        remark(&format!("Task {id} is cancelled, and ends after the step in progress."));
         report = follow(daemon, &id).await?.ok_or_else(|| {
             Failure::other(format!(
-                "interrupted; operation {id} stays cancelled, and `lifeboat report {id}` shows the state of each VM"
+                "interrupted; task {id} stays cancelled, and `lifeboat report {id}` shows the state of each VM"
             ))
         })?;
     } else {
-        remark(&format!("Operation {id} had already ended."));
+        remark(&format!("Task {id} had already ended."));
     }
     match args.client.json {
         true => print_json(&with_codes(&report))?,

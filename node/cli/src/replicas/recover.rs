@@ -182,7 +182,7 @@ async fn recover(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failure> {
         all => all?,
     };
     if let Some(id) = &all.operation {
-        remark(&legible::name(&format!("This command is under way already, as operation {id}.")));
+        remark(&legible::name(&format!("This command is under way already, as task {id}.")));
         return args.follow(daemon, id, &all).await;
     }
     let needs = all.needs.take().unwrap_or_default();
@@ -298,7 +298,7 @@ fn question(plan: &Recoveries, needs: &Needs, args: &RecoverArgs) -> Question {
         )
     } else {
         claims.push(format!(
-            "These hosts are powered off, and stay off until the operation has ended: {hosts}"
+            "These hosts are powered off, and stay off until the task has ended: {hosts}"
         ));
         "An unreachable host may still run its VMs. They would then run twice, and can corrupt their data.".to_owned()
     };

@@ -8,7 +8,6 @@ mod ages;
 mod details;
 mod history;
 mod html;
-mod outlook;
 mod present;
 mod readiness;
 mod replicas;

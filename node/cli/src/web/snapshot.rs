@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
+use lifeboat_present::outlook::Outlook;
 use lifeboat_protocol::codes::Code;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::outlook::Outlook;
 use crate::api::{Request, VmInfo, peer_data::FullStatus, savings::FullReport};
 use crate::control::ClientError;
 use crate::render::words::moment;
@@ -69,7 +69,8 @@ impl Snapshot {
         let mut outlooks = Vec::new();
         for report in &reports {
             let one = &report.report.evacuation;
-            let outlook = Outlook::new(report, &full.status, &problems, is_partial(&one.id));
+            let own = report::problems(report);
+            let outlook = Outlook::new(report, own, &full.status, &problems, is_partial(&one.id));
             outlooks.push(((!outlook.current, one.state != "active", outlook.level), outlook));
         }
         outlooks.sort_by_key(|(urgency, _)| *urgency);

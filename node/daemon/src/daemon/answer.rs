@@ -81,6 +81,7 @@ impl Handler<'_> {
             Request::Report { id } => {
                 let refusal = if id.is_some() { Refusal::wrong } else { Refusal::not_now };
                 let mut full = self.reporter().report(id.as_deref()).map_err(refusal)?;
+                full.is_restore = self.restore_id(&full.report.evacuation.id).is_some();
                 full.restore = self.restored(&full.report.evacuation.id);
                 now(Answer::Report(Box::new(full), select::descriptions(self.node)))
             }

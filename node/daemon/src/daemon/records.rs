@@ -85,7 +85,7 @@ fn scan(config: &Config, hypervisor: &dyn Hypervisor) -> Vec<Finding> {
         (checks::check_links(state_dir), "the links' capacities are then learned again"),
     ];
     let operations = Store::new(state_dir).unreadable().into_iter().map(|error| {
-        (Err(error), "the operation is then not continued; check its VMs, and repeat its command")
+        (Err(error), "the task is then not continued; check its VMs, and repeat its command")
     });
     let memos = services::check_memos(&config.run_dir);
     for (result, loss) in

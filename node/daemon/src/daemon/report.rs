@@ -210,6 +210,7 @@ impl<'a> Reporter<'a> {
             failed_restarts: Vec::new(),
             at_risk: None,
             battery,
+            is_restore: false,
             restore: None,
         })
     }

@@ -52,7 +52,7 @@ use crate::{
 const RENEW_EVERY: Duration = Duration::from_secs(5);
 /// For the replicas' hosts to boot, after a power cut that has interrupted the test.
 const HOSTS_WITHIN: Duration = Duration::from_secs(600);
-const CANCELLED: &str = "the operation was cancelled";
+const CANCELLED: &str = "the task was cancelled";
 
 struct Drill<'a> {
     operation: &'a Arc<Operation>,
@@ -502,8 +502,10 @@ impl<'a> Drill<'a> {
                 }
                 TestState::Unverified => return Ok(TestOutcome::Unverified),
                 TestState::NotYet(why) if started.elapsed() >= plan.service.timeout() => {
+                    let copy =
+                        if self.request.keep { "its kept copy" } else { "the copy with --keep" };
                     return Err(format!(
-                        "not ready after {} s ({why}); look at the copy with --keep",
+                        "not ready after {} s ({why}); look at {copy}",
                         started.elapsed().as_secs()
                     ));
                 }

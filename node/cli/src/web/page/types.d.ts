@@ -34,7 +34,7 @@ interface PresentVm {
 
 interface Task {
   id: string; kind: string; title: string; state: string; age_ms: number; vms_done: number; vms_total: number | null;
-  time_left_ms: number | null; failure: string | null;
+  time_left_ms: number | null; forecast: { level: Level; headline: string; detail: string } | null; failure: string | null;
 }
 
 interface Operation { id: string; kind: string; progress: { id: string; finished: boolean; text: string }[] }

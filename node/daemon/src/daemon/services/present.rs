@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     api::{
-        Report, Request, VmInfo,
+        Request, VmInfo,
         answer::Refusal,
         failover::{FailoverRequest, Failovers},
         operations::OperationRequest,
@@ -79,12 +79,11 @@ async fn collect(
         }
         (replicas, _) => (None, replicas.ok()),
     };
-    let mut late = Vec::new();
+    let mut reports = Vec::new();
     for one in
         status.evacuations.iter().filter(|it| it.state == "active" && it.merged_into.is_none())
     {
-        let report: Report = daemon.ask(&Request::Report { id: Some(one.id.clone()) }).await?;
-        late.extend(report.late);
+        reports.push(daemon.ask(&Request::Report { id: Some(one.id.clone()) }).await?);
     }
     let mut fences = spawn_blocking(move || gate.refused()).await?;
     fences.extend(owners.fenced.iter().map(|it| (it.name.clone(), it.fence.clone())));
@@ -93,7 +92,7 @@ async fn collect(
         status,
         peers,
         vms,
-        late,
+        reports,
         whereabouts,
         replicas,
         owners,

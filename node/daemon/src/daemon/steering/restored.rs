@@ -5,7 +5,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use lifeboat_protocol::{evacuation::State, selection::Selection, view::EvacuationView};
+use lifeboat_protocol::{
+    EvacuationId, evacuation::State, selection::Selection, view::EvacuationView,
+};
 
 use crate::{
     api::steering::Restored, daemon::answer::Handler, drivers::clock, legible, problem,
@@ -16,10 +18,15 @@ use crate::{
 const REPORTED_FOR: Duration = Duration::from_secs(3600);
 
 impl Handler<'_> {
-    /// `None` unless the evacuation with this whole ID is a restore, and is done.
+    /// `None` unless the evacuation with this whole ID is a restore.
+    pub(in crate::daemon) fn restore_id(&self, id: &str) -> Option<EvacuationId> {
+        let mut all = self.node.evacuation_records().map(|it| it.id);
+        all.find(|it| it.to_string() == id).filter(|it| self.node.selection(*it).returns())
+    }
+
+    /// `None` unless it is also done.
     pub(in crate::daemon) fn restored(&self, id: &str) -> Option<Restored> {
-        let record = self.node.evacuation_records().find(|it| it.id.to_string() == id);
-        let id = record.filter(|it| self.node.selection(it.id).returns())?.id;
+        let id = self.restore_id(id)?;
         let views = self.node.evacuations_view(clock::now());
         self.judge(views.iter().position(|it| it.id == id)?, &views)
     }

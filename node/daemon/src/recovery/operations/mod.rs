@@ -143,7 +143,7 @@ impl Operations {
         let (record, inputs) = stored.map_err(|why| {
             Refusal::NotNow(problem!(
                 JournalFailed,
-                "cannot store the operation, so nothing was changed: {why}; check the disk of state_dir, or run this on another host"
+                "cannot store the task, so nothing was changed: {why}; check the disk of state_dir, or run this on another host"
             ))
         })?;
         let operation = Operation::new(self.store.clone(), record, false);
@@ -204,10 +204,7 @@ impl Operations {
                     listed.into_iter().map(|it| OperationInfo { host: host.clone(), ..it }),
                 ),
                 Err(why) => {
-                    lifeboat_hypervisor::retries::failed(
-                        format!("list the operations of {host}"),
-                        why,
-                    );
+                    lifeboat_hypervisor::retries::failed(format!("list the tasks of {host}"), why);
                     silent.push(host.clone());
                 }
             }
@@ -227,7 +224,7 @@ impl Operations {
         if !silent.is_empty() {
             tracing::warn!(
                 hosts = silent.join(", "),
-                "planning a recovery without these hosts' operations, since they did not answer"
+                "planning a recovery without these hosts' tasks, since they did not answer"
             );
         }
         all
@@ -276,18 +273,18 @@ impl Operations {
                 let (all, silent) = self.list(client, seen).await;
                 match all.into_iter().find(|it| is_meant(&it.id)) {
                     Some(it) => {
-                        format!("operation {} belongs to {}; run this there", it.id, it.host)
+                        format!("task {} belongs to {}; run this there", it.id, it.host)
                     }
                     None if silent.is_empty() => {
-                        format!("there is no operation {given}; `lifeboat status --all` lists them")
+                        format!("there is no task {given}; `lifeboat status --all` lists them")
                     }
                     None => format!(
-                        "operation {given} is not on this host, and {} did not answer; try again, or run this there",
+                        "task {given} is not on this host, and {} did not answer; try again, or run this there",
                         silent.join(", ")
                     ),
                 }
             }
-            _ => format!("{given} matches several operations; give more digits"),
+            _ => format!("{given} matches several tasks; give more digits"),
         };
         Err(Refusal::wrong(legible::name(&why)))
     }
@@ -318,7 +315,7 @@ impl Operations {
                 cancelled.map_err(|why| {
                     Refusal::NotNow(problem!(
                         JournalFailed,
-                        "cannot store the cancellation, so the operation continues: {why}; check the disk of state_dir"
+                        "cannot store the cancellation, so the task continues: {why}; check the disk of state_dir"
                     ))
                 })?;
                 operation
@@ -336,7 +333,7 @@ impl Operations {
 }
 
 async fn carry_out(operation: &Arc<Operation>, local: &Local, client: &Client, inputs: Inputs) {
-    let name = operation.read(|it| format!("operation {} (`{}`)", it.id, it.command));
+    let name = operation.read(|it| format!("task {} (`{}`)", it.id, it.command));
     let verb = if operation.is_resumed() { "continues" } else { "has started" };
     local.notify(NoticeKind::Member, format!("{name} {verb}"));
     if operation.is_resumed() {

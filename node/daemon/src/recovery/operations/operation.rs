@@ -156,10 +156,10 @@ impl Operation {
             record.failure = match (&record.work, record.results()) {
                 (Work::Recovery(_), _) if record.is_cancelled => Some(problem!(
                     RecoveryFailed,
-                    "operation {id} was cancelled; `lifeboat report {id}` shows the state of each VM"
+                    "task {id} was cancelled; `lifeboat report {id}` shows the state of each VM"
                 )),
                 (Work::Test(_), _) if record.is_cancelled => {
-                    Some(problem!(TestFailed, "operation {id} was cancelled; repeat the test"))
+                    Some(problem!(TestFailed, "task {id} was cancelled; repeat the test"))
                 }
                 (Work::Recovery(it), Results::Recovery(all)) => all.failure(&it.from),
                 (_, Results::Test(all)) => all.failure(),
@@ -239,12 +239,12 @@ impl Operation {
         ) {
             (Some(why), _) => Some(problem!(
                 PermissionDenied,
-                "operation {id} needs the operator's key again ({why}); run `lifeboat recover --resume {id} --operator-key FILE` on {host}"
+                "task {id} needs the operator's key again ({why}); run `lifeboat recover --resume {id} --operator-key FILE` on {host}"
             )),
             (None, Some(why)) => Some(Problem::named(
                 why.code.name(),
                 format_args!(
-                    "operation {id} is stalled: {}. It continues by itself, unless you run `lifeboat cancel {id}` on {host}",
+                    "task {id} is stalled: {}. It continues by itself, unless you run `lifeboat cancel {id}` on {host}",
                     why.text
                 ),
             )),
@@ -265,6 +265,7 @@ impl Operation {
             age_ms: self.age_ms(),
             vms_total: progress.len(),
             vms_finished: progress.iter().filter(|it| it.finished).count(),
+            vms_failed: progress::count_failed(&record),
             stalled: stalled.filter(|_| {
                 !record.has_ended && (!record.is_cancelled || volatile.unstored.is_some())
             }),

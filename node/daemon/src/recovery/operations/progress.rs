@@ -24,6 +24,21 @@ pub(super) fn of(record: &Record, obstacle: impl Fn(VmId) -> Option<String>) -> 
     }
 }
 
+/// The finished VMs for which it has not done its job.
+pub(super) fn count_failed(record: &Record) -> usize {
+    use RecoveryOutcome::{Blocked, Failed};
+    match &record.work {
+        Work::Recovery(recovery) => {
+            let finished = recovery.vms.iter().filter(|it| it.is_finished);
+            finished.filter(|it| matches!(it.info.outcome, Blocked | Failed)).count()
+        }
+        Work::Test(drill) => {
+            let finished = drill.vms.iter().filter(|(_, it)| it.is_finished);
+            finished.filter(|(_, it)| it.info.outcome == TestOutcome::Failed).count()
+        }
+    }
+}
+
 fn of_recovery(entry: &Entry) -> String {
     let (from, to) = (&entry.info.from, entry.info.to.as_deref().unwrap_or("-"));
     let is_chosen = entry.step.as_ref().is_some_and(|it| it.at_ms.is_some());

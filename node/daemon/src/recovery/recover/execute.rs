@@ -58,7 +58,7 @@ const LISTED_AFTER: Duration = Duration::from_secs(3);
 const ASKS_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// How often the copy of a replica is continued after it has failed, as when a host restarts.
 const COPY_RETRIES: u32 = 5;
-const CANCELLED: &str = "the operation was cancelled";
+const CANCELLED: &str = "the task was cancelled";
 
 struct Run<'a> {
     operation: &'a Arc<Operation>,

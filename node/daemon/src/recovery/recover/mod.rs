@@ -324,7 +324,7 @@ impl<'a> Recovery<'a> {
         match self.operations.iter().find(is_at_work) {
             None => Ok(()),
             Some(OperationInfo { id, host, .. }) => Err(vec![failed(format!(
-                "operation {id} is recovering it; on {host}, follow that with `lifeboat report --follow {id}`, or cancel it"
+                "task {id} is recovering it; on {host}, follow that with `lifeboat report --follow {id}`, or cancel it"
             ))]),
         }
     }

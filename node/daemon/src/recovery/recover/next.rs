@@ -82,7 +82,7 @@ impl Facts {
         let (source, target) = (&entry.info.from, &step.target);
         let has_begun = entry.stage >= Stage::Booting;
         if let Some(id) = &entry.superseded_by {
-            return Next::Leave(format!("operation {id} recovers it instead"));
+            return Next::Leave(format!("task {id} recovers it instead"));
         }
         if !self.members.contains(target) {
             return Next::Leave(format!("{target} is no longer a member"));

@@ -23,13 +23,14 @@ function activeMigrations({ migrations, present }) {
 /** @param {Task} task @param {{outlook: Outlook, report: EvacuationReport} | undefined} migration */
 function progressCard(task, migration) {
   const { outlook, report } = migration ?? {};
+  const { forecast } = task;
   return html("section", { class: "card progress", "data-task": task.id },
     html("div", { class: "heading" },
       html("h2", {}, task.title), task.state === "stalled" && badge("warning", "stalled"),
       html("span", { class: "counter" }, html("b", {}, counter(task)), task.vms_total === 1 ? " VM" : " VMs")),
     bar([task.vms_total ? task.vms_done / task.vms_total : 0, "busy"]),
-    outlook && report && html("div", { class: "figures" },
-      html("p", { class: "forecast" }, badge(outlook.level, outlook.headline), " ", outlook.detail,
+    outlook && report && forecast && html("div", { class: "figures" },
+      html("p", { class: "forecast" }, badge(forecast.level, forecast.headline), " ", forecast.detail,
         html("span", { class: "note" }, ` ${size(report.evacuation.bytes_left)} to send.`)),
       html("dl", { class: "race" }, ...race(outlook, report.evacuation, "–"))));
 }

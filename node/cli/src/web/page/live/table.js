@@ -40,8 +40,9 @@ export function retention({ keep, points }) {
 }
 
 /** @param {PresentVm} vm */
-export function lastTest({ last_test: test, points }) {
-  if (!test) return points === null ? "–" : "never";
+export function lastTest({ last_test: test, points, home }) {
+  if (!test && points === null) return "–";
+  if (!test) return home === null ? "never" : "not since it left";
   return html("span", {}, html("span", { class: `toned ${TEST_LOOKS.get(test.outcome) ?? "neutral"}` }, test.outcome),
     html("small", {}, ` ${span(test.age_s)} ago`));
 }

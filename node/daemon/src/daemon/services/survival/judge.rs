@@ -15,6 +15,7 @@ use crate::{
     api::{
         HostInfo, VmInfo,
         failover::{FailoverVm, State},
+        peer_data::Reachability,
         points::{LastTest, TestOutcome},
         replicas::{
             Recoveries, RecoveryInfo, RecoveryOutcome, ReplicaInfo, ReplicaState, Replicas,
@@ -77,7 +78,7 @@ impl Cluster {
     pub(super) fn sites(&self) -> BTreeSet<String> {
         let replicas = self.replicas.replicas.iter().map(|it| &it.host);
         let used = BTreeSet::from_iter(self.vms.iter().map(|it| &it.host).chain(replicas));
-        let hosts = self.hosts.iter().filter(|it| used.contains(&it.name) || !is_reachable(it));
+        let hosts = self.hosts.iter().filter(|it| used.contains(&it.name) || !it.is_heard());
         hosts.map(|it| it.site.clone()).collect()
     }
 
@@ -85,7 +86,7 @@ impl Cluster {
     pub(super) fn outline(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         for it in &self.hosts {
-            (&it.name, is_reachable(it), it.hypervisor_up, it.takes_arrivals).hash(&mut hasher);
+            (&it.name, it.is_heard(), it.hypervisor_up, it.takes_arrivals).hash(&mut hasher);
         }
         for it in &self.vms {
             (&it.id, &it.host, &it.run_state, it.memory_bytes).hash(&mut hasher);
@@ -133,7 +134,7 @@ impl Cluster {
             let facts = Facts {
                 name,
                 host,
-                is_reachable: is_reachable(view),
+                is_reachable: view.is_heard(),
                 is_link_assumed: own.as_ref().is_ok_and(|it| it.is_link_assumed),
                 escape: own.and_then(|_| escape.ok_or(Problem::other(new))),
                 recovery: recoveries
@@ -200,10 +201,6 @@ fn problem_of(replica: &ReplicaInfo) -> Option<Problem> {
         problem!(ReplicaOverdue, "its recovery point is {age} old; `lifeboat replicas` shows why")
     });
     late.or(replica.problem.clone())
-}
-
-fn is_reachable(host: &HostInfo) -> bool {
-    matches!(&*host.state, "alive" | "suspected")
 }
 
 fn summarise<'a>(all: impl Iterator<Item = &'a Fate> + Clone) -> SiteFate {

@@ -10,7 +10,6 @@ use serde::Serialize;
 use crate::api::compat;
 use crate::api::{HostInfo, Report, Status, VmInfo, savings::FullReport};
 use crate::render::words::{self, time, vms};
-use crate::report;
 use crate::{problem, problem::Problem};
 
 /// How long after its last arrival an evacuation that no longer drains a host stays in front.
@@ -19,7 +18,7 @@ const IN_FRONT_MS: u64 = 600_000;
 /// Worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Level {
+pub enum Level {
     Bad,
     Warning,
     Neutral,
@@ -27,13 +26,13 @@ pub(super) enum Level {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Outlook {
-    pub(super) evacuation: String,
-    pub(super) level: Level,
-    headline: String,
-    detail: String,
+pub struct Outlook {
+    pub evacuation: String,
+    pub level: Level,
+    pub(crate) headline: String,
+    pub(crate) detail: String,
     /// Whether it is active, drains a host, or has just ended.
-    pub(super) current: bool,
+    pub current: bool,
     partial: bool,
     vms_arrived: usize,
     vms_recovered: usize,
@@ -66,9 +65,10 @@ struct Risk {
 type Verdict = (Level, String, String);
 
 impl Outlook {
-    /// `problems`: those of the cluster.
-    pub(super) fn new(
+    /// `own`: the problems of the report. `problems`: those of the cluster.
+    pub fn new(
         full: &FullReport,
+        mut own: Vec<Problem>,
         status: &Status,
         problems: &[Problem],
         partial: bool,
@@ -85,7 +85,6 @@ impl Outlook {
         let gone = one.gone.iter().filter(|gone| gone.how != "unheard").count();
         let last_ms = report.arrived.iter().map(|vm| vm.end_ms).max().unwrap_or(0);
         let is_recent = one.age_ms + one.counted_from_ms <= last_ms + IN_FRONT_MS;
-        let mut own = report::problems(full);
         own.retain(|it| !problems.iter().any(|known| known.text.ends_with(&it.text)));
         if active && one.deadline_left_ms == Some(0) {
             own.push(problem!(
@@ -338,8 +337,13 @@ mod tests {
             (finished(), "1 of 2 VMs arrived, 1 recovered"),
         ] {
             let recovered = vec![samples::recovered("mail", Some(9000))];
-            let outlook =
-                Outlook::new(&FullReport { recovered, ..full(&report) }, &status, &[], false);
+            let outlook = Outlook::new(
+                &FullReport { recovered, ..full(&report) },
+                Vec::new(),
+                &status,
+                &[],
+                false,
+            );
             assert_eq!((outlook.level, &*outlook.headline), (Level::Warning, headline));
             assert!(outlook.detail.contains("up to 9s old"), "{}", outlook.detail);
         }
@@ -353,7 +357,7 @@ mod tests {
         expect: &str,
     ) {
         change(&mut report, &mut status.hosts[0]);
-        let outlook = Outlook::new(&full(&report), &status, &[], false);
+        let outlook = Outlook::new(&full(&report), Vec::new(), &status, &[], false);
         let text = format!("{}: {}", outlook.headline, outlook.detail);
         assert!(outlook.level == level && text.contains(expect), "{:?} {text}", outlook.level);
     }
@@ -421,7 +425,7 @@ mod tests {
         for (report, status) in [under_way(), finished()] {
             let problems = [problem!(ConfigDiffers, "b1 lists other hosts; compare the files")];
             assert_eq!(
-                Outlook::new(&full(&report), &status, &problems, false).level,
+                Outlook::new(&full(&report), Vec::new(), &status, &problems, false).level,
                 Level::Warning
             );
         }
@@ -430,9 +434,9 @@ mod tests {
     #[test]
     fn an_old_drill_gives_way_to_readiness_but_a_drained_site_does_not() {
         let (mut report, status) = finished();
-        assert!(Outlook::new(&full(&report), &status, &[], true).current);
+        assert!(Outlook::new(&full(&report), Vec::new(), &status, &[], true).current);
         report.evacuation.age_ms += IN_FRONT_MS;
-        assert!(!Outlook::new(&full(&report), &status, &[], true).current);
-        assert!(Outlook::new(&full(&report), &status, &[], false).current);
+        assert!(!Outlook::new(&full(&report), Vec::new(), &status, &[], true).current);
+        assert!(Outlook::new(&full(&report), Vec::new(), &status, &[], false).current);
     }
 }
