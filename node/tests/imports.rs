@@ -75,6 +75,7 @@ const RULES: &[(&str, &str)] = &[
     ("render/words.rs", "lifeboat_protocol::view lifeboat_protocol::node::foresight"),
     ("cli/names.rs", "lifeboat_protocol::selection::Patterns"),
     ("cli/status.rs", "lifeboat_present::cluster"),
+    ("cli/restore.rs", "lifeboat_present::cluster"),
     ("cli/web/snapshot.rs", "lifeboat_present::outlook"),
     ("cli/replicas/list.rs", "lifeboat_present::cluster"),
     ("daemon/daemon/services/present.rs", "lifeboat_present"),

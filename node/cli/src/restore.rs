@@ -1,6 +1,7 @@
 //! `lifeboat restore`: reopens an evacuation's sources and returns its VMs.
 
 use clap::Args;
+use lifeboat_present::cluster::few_of_each;
 
 use serde_json::json;
 
@@ -11,6 +12,7 @@ use super::{
     follow::{self, Interrupt},
     output::{confirm, print, print_json_line},
 };
+use crate::api::compat;
 use crate::{
     api::Arrived,
     api::compat::is_unknown_op,
@@ -186,7 +188,9 @@ fn render(plan: &Restore, checked: &WayBack) -> String {
         }
         lines.push(format!("{}\n", text(made)));
     }
-    lines.extend(checked.obstacles.iter().map(|it| format!("! {it}\n")));
+    let obstacles = checked.obstacles.iter().map(|it| compat::problem(it)).collect();
+    let obstacles = few_of_each(obstacles, "lifeboat restore --dry-run --json");
+    lines.extend(obstacles.iter().map(|it| format!("! {it}\n")));
     lines.extend(checked.overwritten.iter().map(|it| format!("warning: {it}\n")));
     let of = plan
         .of

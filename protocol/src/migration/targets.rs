@@ -89,14 +89,14 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         self.requests.allows(now, vm, to) && !self.awaits_home(now, vm, to)
     }
 
-    /// Hosts that were off when a restore began come back one by one, and have old copies to undefine first.
+    /// After a power failure, hosts come back one by one, and have old copies to undefine first.
     fn awaits_home(&self, now: Instant, vm: &Vm, instead: NodeId) -> bool {
-        let Some((home, began)) = self.requests.return_of(vm) else { return false };
-        let has_just_returned = |host| {
-            let since = self.cluster.membership().peer(host).map(|it| it.alive_since);
-            since.is_some_and(|it| it > began && now.since(it) < HOME_IS_READY_WITHIN)
+        let is_new = |host| {
+            let peer = self.cluster.membership().up_peer(now, host);
+            peer.is_some_and(|it| now.since(it.alive_since) < HOME_IS_READY_WITHIN)
         };
-        home != instead && [home, instead].into_iter().any(has_just_returned)
+        let home = self.requests.home_of(vm);
+        home.is_some_and(|home| home != instead && (is_new(home) || is_new(instead)))
     }
 
     fn has_refused(&self, now: Instant, vm: &Vm, node: NodeId) -> bool {

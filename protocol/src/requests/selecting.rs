@@ -106,17 +106,11 @@ impl Requests {
 
     /// The host to which a VM of this host returns, if it does.
     pub(crate) fn home_of(&self, vm: &Vm) -> Option<NodeId> {
-        self.return_of(vm).map(|(home, _)| home)
-    }
-
-    /// The same, with the start of its restore.
-    pub(crate) fn return_of(&self, vm: &Vm) -> Option<(NodeId, Instant)> {
         if self.amendments.is_empty() {
             return None;
         }
-        self.selecting(self.local.me, vm).find_map(|known| {
-            Some((self.home(self.selection(known.record.id), vm.id)?, known.started_at))
-        })
+        self.selecting(self.local.me, vm)
+            .find_map(|known| self.home(self.selection(known.record.id), vm.id))
     }
 
     /// The evacuation that migrates a VM of this host to a host. One that drains this host comes first.

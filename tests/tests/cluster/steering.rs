@@ -108,15 +108,16 @@ fn a_restore_waits_for_hosts_that_return_one_by_one() {
         lifeboat(world, "b1", "evacuate --from a --to b --yes", 0)?;
         ["a1", "a2"].into_iter().try_for_each(|it| world.cluster_mut().kill_host(it))?;
         shows(world, "b1", "status", "Site a has been unreachable").await?;
-        lifeboat(world, "b1", "restore --yes --detach", 0)?;
-        for host in ["a2", "a1"] {
+        let boot = |world: &mut World, host| {
             world.cluster_mut().start_hypervisor(host)?;
-            world.cluster_mut().start_node(host)?;
-            if host == "a2" {
-                // Longer than any restore waits for a home that does not answer.
-                tokio::time::sleep(Duration::from_secs(15)).await;
-            }
-        }
+            world.cluster_mut().start_node(host)
+        };
+        boot(world, "a2")?;
+        shows(world, "b1", "status", "Host a1 has been unreachable").await?;
+        lifeboat(world, "b1", "restore --yes --detach", 0)?;
+        // Longer than a restore waits for a home that is lost beside hosts that were never off.
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        boot(world, "a1")?;
         lifeboat(world, "b1", "report --follow", 0)?;
         ensure!(hosts(world).await? == ["a1"], "{:?}", hosts(world).await?);
         world.all_intact().await

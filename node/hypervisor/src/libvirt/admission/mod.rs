@@ -450,7 +450,7 @@ fn clash(
         return Ok(Some(Finding::blocker(
             "uuid-taken",
             problem,
-            "if it is outdated, remove it there (virsh undefine)",
+            "wait if that host has just returned, since it undefines the VMs that were recovered; if this stays and that copy is outdated, remove it there (virsh undefine)",
         )));
     }
     let save = needs::managed_save(name);
