@@ -30,6 +30,9 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     pub(crate) fn outgoing_state(&self, now: Instant, departure: &Departure) -> VmState {
         match departure.state(now) {
             _ if self.is_unconfirmed(now, departure) => VmState::Unknown,
+            VmState::Unknown if self.is_only_unreported(now, departure) => {
+                if departure.paused_at.is_some() { VmState::Switching } else { VmState::Moving }
+            }
             VmState::Moving | VmState::Switching
                 if departure.is_restart() && self.awaits_boot(departure.id.vm) =>
             {
@@ -136,6 +139,17 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
                 (it.id, text)
             },
         )
+    }
+
+    /// Whether nothing is wrong with a migration, except that a busy hypervisor has not reported on it for a while.
+    fn is_only_unreported(&self, now: Instant, departure: &Departure) -> bool {
+        let Phase::Deciding { since, .. } = departure.phase else { return false };
+        departure.may_flow
+            && departure.id.incarnation == self.local.incarnation
+            && !departure.is_post_copy()
+            && (departure.paused_at.is_none() || now.since(since) < OWED_THOUGH_HEARD_FOR)
+            && self.host.hypervisor_down().is_none()
+            && self.cluster.membership().is_up(now, departure.to)
     }
 
     fn is_unconfirmed(&self, now: Instant, departure: &Departure) -> bool {
