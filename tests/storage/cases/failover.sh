@@ -11,7 +11,7 @@ join_arbiter c1
 protected_vms a1 app db
 lifeboat policy app --after db --priority 90
 watchdog_is a1 disarmed
-for vm in app db; do enable_failover a1 $vm --max-data-loss 15s; done
+for vm in 'ap?' db; do enable_failover a1 "$vm" --max-data-loss 15s; done
 for vm in app db; do failover_is a1 $vm armed a1 b1; done
 watchdog_is a1 armed
 watchdog_is b1 disarmed

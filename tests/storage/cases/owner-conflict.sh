@@ -37,7 +37,7 @@ echo "== the original is kept"
 expect_conflict alpha
 expect_refusal 'lifeboat resolve' lifeboat_at b1 protect alpha --wait
 expect_refusal --yes lifeboat_at a1 resolve --keep b1 alpha
-lifeboat_at a1 resolve --keep a1 alpha --yes
+lifeboat_at a1 resolve --keep a1 'al*' --yes
 expect_kept alpha a1 1 b1 2
 
 echo "== the recovered instance is kept"
