@@ -29,9 +29,9 @@ use crate::{
 /// Above this, one setting for the site is easier than a list of names.
 const NAMES_IN_A_COMMAND: usize = 8;
 
-/// The problems of single VMs, by level and code.
+/// The problems of single VMs by code, each with the worst level among them.
 #[derive(Default)]
-struct Groups(BTreeMap<(Severity, Option<String>), Members>);
+struct Groups(BTreeMap<Option<String>, (Severity, Members)>);
 
 /// The names of VMs, each with its problem.
 type Members = Vec<(String, Problem)>;
@@ -39,13 +39,15 @@ type Members = Vec<(String, Problem)>;
 impl Groups {
     /// `problem` does not name the VM.
     fn add(&mut self, level: Severity, vm: &str, problem: Problem) {
-        let group = self.0.entry((level, problem.code_name().map(String::from))).or_default();
-        group.push((vm.into(), problem));
+        let code = problem.code_name().map(String::from);
+        let (worst, members) = self.0.entry(code).or_insert((level, Vec::new()));
+        *worst = level.max(*worst);
+        members.push((vm.into(), problem));
     }
 
     /// Where the texts of a group differ, that of the first VM stands for all.
     fn causes(self) -> impl Iterator<Item = Cause> {
-        self.0.into_iter().map(|((level, _), mut all)| {
+        self.0.into_values().map(|(level, mut all)| {
             all.sort();
             let ((name, first), count) = (&all[0], all.len());
             let problem = match all.iter().all(|it| it.1 == *first) {
@@ -123,7 +125,8 @@ pub(crate) fn find(facts: &Facts, outages: &[Outage], rows: &mut [Row<'_>]) -> V
     let is_reachable = |host: &String| facts.is_heard(host) || facts.host(host).is_none();
     let others = replicas.filter(|it| !shown.contains(&(&it.id, &it.replica_host)));
     for one in others.filter(|it| is_reachable(&it.host) && is_reachable(&it.replica_host)) {
-        let trouble = Trouble::of(one).map(Problem::from);
+        // A test says something about the VM, whose own row has its last one.
+        let trouble = Trouble::of(one).map(Problem::from).filter(|it| it.code != Code::TestFailed);
         trouble.into_iter().for_each(|it| groups.add(Severity::Warning, &title(one), it));
     }
     let mut causes = Vec::from_iter(causes.into_iter().map(|it| it.cause).chain(groups.causes()));

@@ -234,7 +234,7 @@ fn troubles(one: &EvacuationInfo, shown: usize) -> Vec<Problem> {
     if one.vms_stuck > 0 {
         problems.push(problem!(
             VmsBlocked,
-            "evacuation {id}: {} blocked; see `lifeboat report {id}`",
+            "task {id}: {} blocked; see `lifeboat report {id}`",
             vms(one.vms_stuck as usize)
         ));
     }

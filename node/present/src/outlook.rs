@@ -114,7 +114,7 @@ impl Outlook {
         };
         let doubt = doubt(report, problems);
         (outlook.level, outlook.headline, outlook.detail) =
-            if active { outlook.forecast(report, doubt) } else { outlook.result(report, doubt) };
+            if active { outlook.forecast(full, doubt) } else { outlook.result(report, doubt) };
         if !full.restarted.is_empty() {
             outlook.detail += &format!(" Restarted: {}.", full.restarted.len());
         }
@@ -137,15 +137,23 @@ impl Outlook {
         outlook
     }
 
-    fn forecast(&self, report: &Report, doubt: Option<String>) -> Verdict {
-        let one = &report.evacuation;
+    fn forecast(&self, full: &FullReport, doubt: Option<String>) -> Verdict {
+        let one = &full.report.evacuation;
+        let under_way = if full.is_restore { "Restoring" } else { "Evacuating" };
         let verdict = |level, headline: &str, detail| (level, headline.to_owned(), detail);
         let remaining = vms(self.vms_remaining);
         if one.deadline_left_ms == Some(0) {
             return verdict(Level::Bad, "Deadline missed", format!("{remaining} still to move."));
         }
         let at_risk = self.at_risk.len().max(one.vms_stuck.max(one.vms_unknown) as usize);
-        if at_risk > 0 {
+        let is_calm = one.deadline_left_ms.is_none() && one.vms_unknown == 0;
+        if at_risk > 0 && full.is_restore && is_calm {
+            return verdict(
+                Level::Warning,
+                "Waiting",
+                format!("{} cannot return yet.", vms(at_risk)),
+            );
+        } else if at_risk > 0 {
             return verdict(Level::Bad, "At risk", format!("{} may not make it.", vms(at_risk)));
         }
         let last_battery = self.battery.as_ref().and_then(|battery| battery.last_ms);
@@ -163,7 +171,7 @@ impl Outlook {
         }
         let Some(needed) = self.time_left_ms else {
             let detail = format!("{remaining} still to move. There is no estimate right now.");
-            return verdict(Level::Neutral, "Evacuating", detail);
+            return verdict(Level::Neutral, under_way, detail);
         };
         let deadline = one.deadline_left_ms.map(|left| (left, "the deadline".to_owned()));
         let battery =
@@ -172,7 +180,7 @@ impl Outlook {
             None => {
                 let detail =
                     format!("About {} left. No deadline or battery is known.", time(needed));
-                verdict(Level::Neutral, "Evacuating", detail)
+                verdict(Level::Neutral, under_way, detail)
             }
             Some((left, limit)) if needed <= left => {
                 let detail = format!("Expected to finish {} before {limit}.", time(left - needed));
@@ -388,6 +396,15 @@ mod tests {
         check(|it, _| it.waiting[0].heard = false, Level::Bad, "1 VM may not");
         check(|it, _| it.evacuation.vms_stuck = 2, Level::Bad, "2 VMs may not");
         check(|it, _| it.evacuation.silent.push("a2".into()), Level::Warning, "VMs of a2");
+    }
+
+    #[test]
+    fn a_vm_that_cannot_return_is_in_no_danger() {
+        let (mut report, status) = under_way();
+        (report.evacuation.vms_stuck, report.evacuation.deadline_left_ms) = (1, None);
+        let restore = FullReport { is_restore: true, ..full(&report) };
+        let Outlook { level, detail, .. } = Outlook::new(&restore, Vec::new(), &status, &[], true);
+        assert_eq!((level, &*detail), (Level::Warning, "1 VM cannot return yet."));
     }
 
     #[test]

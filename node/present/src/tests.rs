@@ -268,6 +268,9 @@ fn problems_grow_with_causes_and_not_with_vms() {
         one.power_failure = Fate::new(Outcome::Lost, None).with(Level::Bad, Some(blocked));
         one.site_loss =
             one.site_loss.clone().with(Level::Warning, Some(problem!(TestOverdue, "test it")));
+        if index == 19 {
+            one.power_failure.level = Level::Warning;
+        }
     }
     facts.fences =
         facts.vms.iter().map(|it| (it.name.clone(), Fence::Held(vec!["a1".into()]))).collect();

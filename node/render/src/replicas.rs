@@ -147,10 +147,8 @@ pub fn last_test(test: &LastTest) -> String {
 
 fn tested(one: &ReplicaInfo) -> String {
     let never = if one.points.is_some() { "never" } else { "-" };
-    let not_passed = one.last_test.as_ref().filter(|it| it.outcome != TestOutcome::Passed);
-    not_passed
-        .map(last_test)
-        .or(one.test_age_s.map(|age| span(age) + " ago"))
+    (one.last_test.as_ref().map(last_test))
+        .or(one.test_age_s.map(|age| format!("passed {} ago", span(age))))
         .unwrap_or(never.into())
         + if one.has_test_copy { ", copy running" } else { "" }
 }

@@ -164,7 +164,7 @@ No new migration starts. Those in progress finish, unless --abort rolls them bac
 switching over still arrives. Without an ID, all active evacuations are cancelled, and --abort also \
 covers cancelled ones that still have migrations in progress.
 
-A recovery, a replacement or a test is an operation, and is cancelled only by its ID, on the host that started it. \
+A recovery, a replacement or a test is cancelled only by its ID, on the host that started it. \
 It ends after the step in progress. The command waits for that, and shows the state in which each VM is left.
 
 Use --declare-dead only when a host became unreachable during a switchover. The VM is then in doubt and \
@@ -178,7 +178,7 @@ If the whole site is unreachable, the link is probably down. The question says s
 Exit status:
   0  done
   1  refused by the daemon, or no daemon answers, or not confirmed
-  2  invalid arguments, a host, evacuation or operation that does not exist, an invalid configuration, or no
+  2  invalid arguments, a host or task that does not exist, an invalid configuration, or no
      terminal to confirm at and no --yes";
 
 pub(super) const EVENTS_EXAMPLES: &str = "\
@@ -208,7 +208,7 @@ Exit status:
   0  success; with --follow: every VM has arrived, or Ctrl-C was pressed
   1  none was started yet, no daemon answers, or FILE cannot be written; with --follow: as for evacuate,
      restore or recover
-  2  invalid arguments, an evacuation or operation that does not exist, or an invalid configuration";
+  2  invalid arguments, a task that does not exist, or an invalid configuration";
 
 pub(super) const WEB_EXAMPLES: &str = "\
 Examples:

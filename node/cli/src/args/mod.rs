@@ -171,7 +171,7 @@ pub struct ClientArgs {
 /// `lifeboat status`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct StatusArgs {
-    /// Include ended evacuations and operations older than an hour, as --json always does.
+    /// Include ended tasks older than an hour, as --json always does.
     #[arg(long)]
     pub all: bool,
     /// The daemon.
@@ -349,7 +349,7 @@ pub struct EvacuateArgs {
 /// `lifeboat cancel`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct CancelArgs {
-    /// Evacuation or operation id from `lifeboat status` [default: all active evacuations].
+    /// A task's ID from `lifeboat status` [default: all active evacuations].
     #[arg(value_name = "ID")]
     pub id: Option<String>,
     /// Also abort migrations in progress; those VMs stay at the source.
@@ -390,7 +390,7 @@ const EVENT_KINDS: [&str; 8] =
 /// `lifeboat report`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ReportArgs {
-    /// Evacuation or operation id from `lifeboat status` [default: the newest of either; with --json, --html or
+    /// A task's ID from `lifeboat status` [default: the newest task; with --json, --html or
     /// --follow, the newest evacuation].
     pub id: Option<String>,
     /// Follow it to its end, as `lifeboat evacuate` does.

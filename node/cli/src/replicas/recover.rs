@@ -42,7 +42,7 @@ point are lost; DATA AGE shows its age. A VM that a reachable host has is never 
 --from also takes removed and reinstalled hosts. Repeat the command to boot a recovered VM whose boot failed.
 
 An unreachable host may still run its VMs, and a VM that runs twice can corrupt its data. So power the lost hosts \
-off first, and keep them off until the operation has ended. On a terminal, the command lists all that you must \
+off first, and keep them off until the task has ended. On a terminal, the command lists all that you must \
 confirm, and asks once. Otherwise, confirm with --source-is-off, and if need be with the next two flags.
 
 Every other member must be reachable, because it could recover the same VMs. Name one that is not with --without, \
@@ -57,13 +57,13 @@ cannot, and add --not-held.
 so it needs no confirmation. A copy passes by its readiness check (`lifeboat policy --ready`) or its guest agent. \
 One that has neither is `unverified` once it has booted, which does not change the exit status.
 
-The daemon stores each of these as an operation, and continues it after a restart or a power cut. Ctrl-C does not stop \
+The daemon stores each of these as a task, and continues it after a restart or a power cut. Ctrl-C does not stop \
 it. `lifeboat status` shows its ID, `lifeboat report --follow ID` follows it, and `lifeboat cancel ID` ends it.
 
 Exit status:
   0  no VM is blocked or has failed; with --detach, none is blocked
   1  a VM is blocked, has failed or did not pass its check, no VM of these hosts is known, not confirmed, or no daemon answers;
-     the operation was cancelled; or it continues, but is stalled or Ctrl-C was pressed
+     the task was cancelled; or it continues, but is stalled or Ctrl-C was pressed
   2  invalid arguments or configuration, or no terminal and no --source-is-off; nothing was changed";
 
 /// Start the VMs of lost hosts from replicas or shared storage, or test that.
@@ -115,7 +115,7 @@ pub(crate) struct RecoverArgs {
     /// Start and do not follow.
     #[arg(long, conflicts_with_all = ["dry_run", "clean", "html"])]
     detach: bool,
-    /// Follow this operation again, and give it the operator's key if it waits for that.
+    /// Follow this task again, and give it the operator's key if it waits for that.
     #[arg(long, value_name = "ID", value_parser = name, conflicts_with_all = [
         "vms", "from", "to", "source_is_off", "without", "not_held", "dry_run", "at", "replace", "yes", "test", "keep",
         "clean", "html", "detach",
@@ -144,7 +144,7 @@ pub(super) async fn run(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failu
             operation::to_the_end(daemon, id, None, args.client.json).await
         }
         RecoverArgs { yes: true, replace: false, .. } => Err(Failure::Usage(
-            "--yes goes with --replace; confirm the loss of a host with --source-is-off".into(),
+            "--yes goes with --replace, so leave it out; --source-is-off confirms the loss of a host".into(),
         )),
         RecoverArgs { test: true, clean: true, vms, .. } => {
             drill::clean(daemon, vms.clone(), args.client.json).await
