@@ -19,7 +19,7 @@ const described = ({ id, name, host: on }) => ({
 
 export const task = fields => ({
   id: ID, kind: "evacuation", title: "Evacuation from a to b", state: "done", age_ms: 3_600_000, vms_done: 12, vms_total: 12,
-  time_left_ms: null, failure: null, ...fields,
+  time_left_ms: null, forecast: null, failure: null, ...fields,
 });
 
 /** VMs vm-1, vm-2, ... on hosts a1, a2, ..., all ready to leave for b1. */
@@ -92,7 +92,11 @@ export function evacuating({ done = 5, ...sizes } = {}) {
   Object.assign(present, moving
     ? { situation: "migrating", headline: "Evacuating", summary: `Evacuation from a to b has finished ${done} of ${present.vms.length} VMs.` }
     : { situation: "away", headline: "VMs are away from home", summary: "To move them back, run `lifeboat restore --all`." }, {
-    level: "neutral", tasks: [task({ state: evacuation.state, age_ms: age, vms_done: done, vms_total: present.vms.length })],
+    level: "neutral",
+    tasks: [task({
+      state: evacuation.state, age_ms: age, vms_done: done, vms_total: present.vms.length,
+      forecast: evacuation.state === "active" ? { level: "good", headline: "On track", detail: "Expected to finish 2m before the deadline." } : null,
+    })],
   });
   cluster.reports.push({
     evacuation, links: status.links, arrived, waiting, uncertain: [], doubles: [], late: [], goes_on: [], moved_by: [],

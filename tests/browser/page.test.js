@@ -49,7 +49,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
     await shows("#verdict.good", `Prepared ${present.summary}`);
     await shows("#vms tbody", [
       "vm-3 a3 running yes no replica – – protect it", "vm-2 a2 shut off yes – – – –",
-      "vm-1 a1 running yes 42s of 11m 24 hourly, 7 daily passed 2h ago –", "vm-4 a1 running no, left b1 42s of 11m latest never –",
+      "vm-1 a1 running yes 42s of 11m 24 hourly, 7 daily passed 2h ago –", "vm-4 a1 running no, left b1 42s of 11m latest not since it left –",
     ].join(" "));
     await shows("#hosts tbody", "a1 a alive 2 20m a2 a alive 1 21m a3 a alive 1 22m b1 b alive 0 –");
     assert.equal(await count("#problems-card:visible, #work:visible, #charts:visible, #links:visible"), 0);
@@ -255,6 +255,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
     Object.assign(drill.evacuation, { id: "68f3a2c100000008", partial: true });
     cluster.reports.push(drill);
     cluster.status.evacuations.push(drill.evacuation);
+    cluster.present.tasks[0].forecast = { level: "bad", headline: "At risk", detail: "2 VMs may not make it." };
     cluster.present.tasks.unshift(task({ id: drill.evacuation.id, vms_done: 1, vms_total: 1 }));
 
     const { shows, count, check } = await dashboard(t, cluster);
