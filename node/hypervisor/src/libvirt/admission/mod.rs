@@ -445,8 +445,10 @@ fn clash(
         && !host.records.arrivals.contains(*vm)
         && raw::state(&domain)? != migrated_away
     {
-        let problem =
-            format!("the destination already has a VM with this UUID, named {}", domain.name()?);
+        // Without the VM's own name, the VMs of a host that has just returned share one message.
+        let other = Some(domain.name()?).filter(|it| it != name);
+        let named = other.map(|it| format!(", named {it}")).unwrap_or_default();
+        let problem = format!("the destination already has a VM with this UUID{named}");
         return Ok(Some(Finding::blocker(
             "uuid-taken",
             problem,
