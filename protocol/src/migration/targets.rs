@@ -86,17 +86,12 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
 
     /// Whether a VM of this host may go to a host now.
     pub(crate) fn allows(&self, now: Instant, vm: &Vm, to: NodeId) -> bool {
-        self.requests.allows(now, vm, to) && !self.awaits_home(now, vm, to)
-    }
-
-    /// After a power failure, hosts come back one by one, and have old copies to undefine first.
-    fn awaits_home(&self, now: Instant, vm: &Vm, instead: NodeId) -> bool {
+        // After a power failure, hosts come back one by one, and have old copies to undefine first.
         let is_new = |host| {
             let peer = self.cluster.membership().up_peer(now, host);
             peer.is_some_and(|it| now.since(it.alive_since) < HOME_IS_READY_WITHIN)
         };
-        let home = self.requests.home_of(vm);
-        home.is_some_and(|home| home != instead && (is_new(home) || is_new(instead)))
+        self.requests.allows(now, vm, to, |home| is_new(home) || is_new(to))
     }
 
     fn has_refused(&self, now: Instant, vm: &Vm, node: NodeId) -> bool {

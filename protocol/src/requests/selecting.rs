@@ -115,8 +115,14 @@ impl Requests {
 
     /// The evacuation that migrates a VM of this host to a host. One that drains this host comes first.
     pub(crate) fn evacuation_for(&self, now: Instant, vm: &Vm, to: NodeId) -> Option<EvacuationId> {
-        let (me, site) = (self.local.me, self.local.directory.site_of(to)?);
-        let leads_there = |known: &&Known| {
+        self.leading(now, vm, to).min_by_key(|id| (self.evacuations.is_partial(*id), *id))
+    }
+
+    /// All that could.
+    fn leading(&self, now: Instant, vm: &Vm, to: NodeId) -> impl Iterator<Item = EvacuationId> {
+        let (me, site) = (self.local.me, self.local.directory.site_of(to));
+        let leads_there = move |known: &&Known| {
+            let Some(site) = site else { return false };
             let selection = self.selection(known.record.id);
             known.record.to.contains(&site)
                 && match self.home(selection, vm.id) {
@@ -126,12 +132,20 @@ impl Requests {
                     None => *selection == Selection::All || !known.record.covers(to, site),
                 }
         };
-        let all = self.selecting(me, vm).filter(leads_there).map(|known| known.record.id);
-        all.min_by_key(|id| (self.evacuations.is_partial(*id), *id))
+        self.selecting(me, vm).filter(leads_there).map(|known| known.record.id)
     }
 
-    /// Whether a VM of this host may go to one of the hosts of [`Self::destinations`].
-    pub(crate) fn allows(&self, now: Instant, vm: &Vm, to: NodeId) -> bool {
-        self.amendments.is_empty() || self.evacuation_for(now, vm, to).is_some()
+    /// Whether a VM of this host may go to one of the hosts of [`Self::destinations`]. `awaits`: whether a restore
+    /// should wait for the VM's home instead. That never holds up an evacuation.
+    pub(crate) fn allows(
+        &self,
+        now: Instant,
+        vm: &Vm,
+        to: NodeId,
+        awaits: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let home = |id| self.home(self.selection(id), vm.id).filter(|home| *home != to);
+        self.amendments.is_empty()
+            || self.leading(now, vm, to).any(|id| !home(id).is_some_and(&awaits))
     }
 }

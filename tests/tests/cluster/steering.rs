@@ -106,18 +106,15 @@ fn the_daemon_fails_a_detached_restore_that_has_passed_over_a_vm() {
 fn a_restore_waits_for_hosts_that_return_one_by_one() {
     run(Sketch { vms: vec![8], destinations: 1, ..Sketch::default() }, async |world| {
         lifeboat(world, "b1", "evacuate --from a --to b --yes", 0)?;
-        ["a1", "a2"].into_iter().try_for_each(|it| world.cluster_mut().kill_host(it))?;
+        // Only the daemons end, since an embedded hypervisor would start with its first VMs again.
+        ["a1", "a2"].into_iter().try_for_each(|it| world.cluster_mut().kill_node(it))?;
         shows(world, "b1", "status", "Site a has been unreachable").await?;
-        let boot = |world: &mut World, host| {
-            world.cluster_mut().start_hypervisor(host)?;
-            world.cluster_mut().start_node(host)
-        };
-        boot(world, "a2")?;
+        world.cluster_mut().start_node("a2")?;
         shows(world, "b1", "status", "Host a1 has been unreachable").await?;
         lifeboat(world, "b1", "restore --yes --detach", 0)?;
         // Longer than a restore waits for a home that is lost beside hosts that were never off.
         tokio::time::sleep(Duration::from_secs(10)).await;
-        boot(world, "a1")?;
+        world.cluster_mut().start_node("a1")?;
         lifeboat(world, "b1", "report --follow", 0)?;
         ensure!(hosts(world).await? == ["a1"], "{:?}", hosts(world).await?);
         world.all_intact().await
