@@ -65,6 +65,8 @@ use crate::{
 /// idle at each start.
 pub(crate) const SETUPS_IN_MEAN: Constant<u32> = Name::SetupsInMean.of(4);
 
+/// How long a restart waits for a link to return. A live migration can wait longer, since its guest runs meanwhile.
+const RESTART_WAITS_FOR: Duration = Duration::from_secs(30);
 /// Weight of a held migration among its host's migrations: the minimum that it needs.
 const HELD: u16 = 1;
 
@@ -259,9 +261,9 @@ impl Migrations<'_, &mut State> {
                 || self.cluster.membership().lingers(now, to);
             let alive = self.cluster.membership().liveness(now, to) == Liveness::Alive;
             let silent = self.cluster.is_overdue(now, to);
-            // A migration can wait for a link to return, since its guest runs. That of a restart is down meanwhile.
+            let silence = now.since(self.cluster.silent_since(to));
             let lost = !up
-                && (departure.is_restart()
+                && (departure.is_restart() && silence >= RESTART_WAITS_FOR
                     || self.cluster.is_down_alone(now, to)
                     || !departure.begun() && self.others_answer(now, to));
             let round_trip = self.cluster.membership().peer(to).and_then(|peer| peer.round_trip);
