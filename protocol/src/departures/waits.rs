@@ -36,6 +36,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// How long a move of which nothing is heard is given tokens: a hypervisor that hangs for longer must not
 /// keep them from others for ever.
 pub(super) const MAY_FLOW_FOR: Duration = Duration::from_secs(60);
+/// How long operators are not warned of such a migration, if its guest is paused.
+const UNREPORTED_PAUSE: Duration = Duration::from_secs(10);
 /// How long an undecided migration without tokens keeps its streams. Most outcomes are known by then.
 const STARVED_FOR: Duration = Duration::from_secs(2);
 /// How long a destination that does not answer is told that the VM stays here. After that it will
@@ -143,6 +145,13 @@ impl Departure {
         Ended::No
     }
 
+    /// Whether it probably goes on, although its hypervisor has not reported on it for a while.
+    pub(crate) fn is_unreported(&self, now: Instant) -> bool {
+        let Phase::Deciding { since, .. } = self.phase else { return false };
+        let is_paused_long = self.paused_at.is_some() && now.since(since) >= UNREPORTED_PAUSE;
+        self.may_flow && !self.is_post_copy() && !is_paused_long
+    }
+
     /// A guest that is paused for a destination that has fallen silent runs on here, if it is not too late:
     /// only the daemon there can resume it.
     pub(crate) fn give_up_on_silent(&mut self, fx: &mut Effects) {
@@ -243,5 +252,24 @@ impl Departure {
             self.tell(fx, NoticeKind::Failed, text);
             fx.urgent();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::departures::step::tests::restored_move;
+
+    #[test]
+    fn silence_of_the_hypervisor_is_no_doubt_unless_the_guest_stays_paused() {
+        let (mut one, mut fx) = (restored_move(), Effects::default());
+        let (start, later) = (Instant::default(), Instant::default() + Duration::from_secs(20));
+        (one.phase, one.paused_at) = (Phase::Moving, None);
+        one.decide_in_silence(start, &mut fx);
+        assert!(one.is_unreported(later));
+        one.paused_at = Some(start);
+        assert_eq!((one.is_unreported(start), one.is_unreported(later)), (true, false));
+        one.decide(start, "it has failed".into(), &mut fx);
+        assert!(!one.is_unreported(start));
     }
 }

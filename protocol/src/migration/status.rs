@@ -143,11 +143,8 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
 
     /// Whether nothing is wrong with a migration, except that a busy hypervisor has not reported on it for a while.
     fn is_only_unreported(&self, now: Instant, departure: &Departure) -> bool {
-        let Phase::Deciding { since, .. } = departure.phase else { return false };
-        departure.may_flow
+        departure.is_unreported(now)
             && departure.id.incarnation == self.local.incarnation
-            && !departure.is_post_copy()
-            && (departure.paused_at.is_none() || now.since(since) < OWED_THOUGH_HEARD_FOR)
             && self.host.hypervisor_down().is_none()
             && self.cluster.membership().is_up(now, departure.to)
     }
