@@ -40,6 +40,8 @@ pub(super) struct Destination<'a> {
     pub(super) arrivals: &'a [Arrival],
     /// The files that test copies read. Those give way.
     pub(super) tested: Vec<std::path::PathBuf>,
+    /// Whether this host is working on the VM's replica or its old disks, apart from this request.
+    pub(super) is_at_work: bool,
     /// Whether an unreadable record may name further uses, so that no file may be deleted.
     pub(super) has_hidden_uses: bool,
     /// Called at most once, and not at all if everything is shared.
@@ -204,7 +206,14 @@ impl Destination<'_> {
             if !self.tested.contains(&resolved)
                 && status::has_user(&access::open(&resolved).map_err(&unreadable)?)
             {
-                return Err(in_use(&path, "a process that holds a lock on it"));
+                return Err(match self.is_at_work {
+                    true => Finding::blocker(
+                        "file-in-use",
+                        "Lifeboat is still working on the VM's old disk at the destination",
+                        "wait, since the migration begins by itself afterwards",
+                    ),
+                    false => in_use(&path, "a process that holds a lock on it"),
+                });
             }
         }
         if theirs.kind == Kind::Device {

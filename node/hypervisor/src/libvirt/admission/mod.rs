@@ -30,6 +30,7 @@ use std::{
 use virt::{connect::Connect, error::ErrorNumber, sys};
 
 use self::{allowed::Allowed, files::Destination, replicas::Earlier};
+use crate::libvirt::activity::phase::{Phase, Work};
 use crate::{
     VmId,
     files::paths,
@@ -201,6 +202,11 @@ fn examine(
         uses: OnceCell::new(),
         arrivals: &arrivals,
         tested: host.records.read_by_copies().map(|(_, file)| file).collect(),
+        is_at_work: !manifest.is_round()
+            && matches!(
+                host.activity.phase(manifest.vm),
+                Phase::Working(Work::Round | Work::CleanUp | Work::Retirement)
+            ),
         has_hidden_uses: host.records.hide_uses(),
     };
     let (mut actions, mut migration_only) = (Vec::new(), Vec::new());

@@ -131,6 +131,7 @@ impl Hosts {
             provenance: &self.provenance,
             has_hidden_uses: self.has_hidden_uses,
             tested: Vec::new(),
+            is_at_work: false,
             digests: &digests,
             arrivals: &[],
             find_uses: &|| Ok(self.uses.clone()),
