@@ -95,7 +95,11 @@ export function evacuating({ done = 5, ...sizes } = {}) {
     level: "neutral",
     tasks: [task({
       state: evacuation.state, age_ms: age, vms_done: done, vms_total: present.vms.length,
-      forecast: evacuation.state === "active" ? { level: "good", headline: "On track", detail: "Expected to finish 2m before the deadline." } : null,
+      time_left_ms: evacuation.remaining_ms,
+      forecast: evacuation.state !== "active" ? null : {
+        level: "good", headline: "On track", detail: "Expected to finish 2m before the deadline.",
+        battery: { host: "a1", left_ms: sources[0].runtime_left_ms }, at_risk: [],
+      },
     })],
   });
   cluster.reports.push({

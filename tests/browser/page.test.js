@@ -229,7 +229,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
     await shows("#link-legend", "a1 a2 a3 current capacity");
     assert.deepEqual([await count("#vms tbody tr"), await count("#timeline rect"), await count("#link-chart path")], [12, 6, 3]);
     await check("evacuating");
-    daemon.cluster.status.hosts.forEach(host => { host.runtime_left_ms = null; });
+    daemon.cluster.present.tasks[0].forecast.battery = null;
     await shows("#work .race", /Battery –$/);
 
     const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
@@ -255,7 +255,10 @@ describe("the dashboard", { concurrency: 3 }, () => {
     Object.assign(drill.evacuation, { id: "68f3a2c100000008", partial: true });
     cluster.reports.push(drill);
     cluster.status.evacuations.push(drill.evacuation);
-    cluster.present.tasks[0].forecast = { level: "bad", headline: "At risk", detail: "2 VMs may not make it." };
+    cluster.present.tasks[0].forecast = {
+      level: "bad", headline: "At risk", detail: "2 VMs may not make it.", battery: { host: "a3", left_ms: 60_000 },
+      at_risk: [{ ...blocked, why: blocked.reasons[0] }, { ...late, why: "expected 1m 10s after its host's battery ends" }],
+    };
     cluster.present.tasks.unshift(task({ id: drill.evacuation.id, vms_done: 1, vms_total: 1 }));
 
     const { shows, count, check } = await dashboard(t, cluster);

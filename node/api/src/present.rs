@@ -194,6 +194,26 @@ pub struct Forecast {
     pub headline: String,
     /// A sentence or two.
     pub detail: String,
+    /// The first to run out, among the hosts that still have VMs to send.
+    pub battery: Option<Battery>,
+    /// Each VM once, the worst first.
+    pub at_risk: Vec<Risk>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Battery {
+    pub host: String,
+    pub left_ms: u64,
+    /// When the last of these hosts runs out, if all have a known runtime.
+    #[serde(skip)]
+    pub last_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Risk {
+    pub id: String,
+    pub name: String,
+    pub why: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -73,6 +73,9 @@ pub struct Whereabouts {
     pub away: Vec<Returning>,
     /// The ids of those that are still where they were recovered.
     pub recovered: BTreeSet<String>,
+    /// By VM id, the host on which it was resumed a moment ago. That host's list may be older.
+    #[serde(default)]
+    pub just_resumed: BTreeMap<String, String>,
     /// The ids of the evacuations that are restores.
     pub restores: BTreeSet<String>,
     /// The ids of the evacuations of which a restore has returned VMs.
@@ -91,6 +94,9 @@ pub struct Restored {
     pub not_returned: Vec<Returning>,
     /// The names of the VMs that no host lists.
     pub missing: Vec<String>,
+    /// The VMs that it has brought to another host (`from`) than their own (`to`).
+    #[serde(default)]
+    pub misplaced: Vec<Returning>,
     /// Null if it is complete.
     pub failure: Option<Problem>,
 }

@@ -14,7 +14,6 @@ use super::{
 };
 use crate::api::compat;
 use crate::{
-    api::Arrived,
     api::compat::is_unknown_op,
     api::steering::{Restore, SteeringRequest, WayBack},
     problem,
@@ -154,23 +153,7 @@ async fn start(daemon: &Daemon, args: &RestoreArgs, of: Option<String>) -> Resul
             .await,
         );
     }
-    let arrived = results.iter().flatten().flatten().flat_map(|it| &it.report.arrived);
-    if let Some(line) = substitutes(&started, arrived).filter(|_| !args.client.json) {
-        print(&line)?;
-    }
     results.into_iter().try_for_each(|end| end.map(drop))
-}
-
-/// Names the VMs that have returned to another host than their original one.
-fn substitutes<'a>(plan: &Restore, arrived: impl Iterator<Item = &'a Arrived>) -> Option<String> {
-    let elsewhere = arrived.filter_map(|one| {
-        let home = plan.vms.iter().find(|it| it.id == one.id && it.to != one.to)?;
-        Some(format!("{} (on {}, not {})", one.name, one.to, home.to))
-    });
-    let names = elsewhere.reduce(|all, one| all + ", " + &one)?;
-    Some(format!(
-        "These VMs are on another host of their site, because their own could not take them at that time: {names}."
-    ))
 }
 
 fn staying(plan: &Restore) -> Option<String> {
@@ -218,22 +201,4 @@ fn render(plan: &Restore, checked: &WayBack) -> String {
         lines.push(format!("No host lists: {}.", plan.missing.join(", ")));
     }
     lines.join("\n")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::api::{samples, steering::Returning};
-
-    #[test]
-    fn a_vm_on_another_host_than_its_own_is_named() {
-        let arrived = samples::arrived("db");
-        let line = |home: &str| {
-            let (id, name) = (arrived.id.clone(), arrived.name.clone());
-            let vms = vec![Returning { id, name, from: arrived.from.clone(), to: home.into() }];
-            substitutes(&Restore { vms, ..Restore::default() }, [&arrived].into_iter())
-        };
-        assert_eq!(line(&arrived.to), None);
-        assert!(line("b2").unwrap().ends_with(": db (on b1, not b2)."));
-    }
 }

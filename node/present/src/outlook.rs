@@ -8,6 +8,7 @@ use lifeboat_protocol::codes::Code;
 use serde::Serialize;
 
 use crate::api::compat;
+use crate::api::present::{Battery, Risk};
 use crate::api::{HostInfo, Report, Status, VmInfo, savings::FullReport};
 use crate::render::words::{self, time, vms};
 use crate::{problem, problem::Problem};
@@ -40,26 +41,10 @@ pub struct Outlook {
     vms_total: usize,
     time_left_ms: Option<u64>,
     /// The first to run out, among the hosts that still have VMs to send.
-    battery: Option<Battery>,
-    at_risk: Vec<Risk>,
+    pub(crate) battery: Option<Battery>,
+    pub(crate) at_risk: Vec<Risk>,
     /// Those that the cluster's problems do not include.
     problems: Vec<Problem>,
-}
-
-#[derive(Debug, Serialize)]
-struct Battery {
-    host: String,
-    left_ms: u64,
-    /// When the last of these hosts runs out, if all have a known runtime.
-    #[serde(skip)]
-    last_ms: Option<u64>,
-}
-
-#[derive(Debug, Serialize)]
-struct Risk {
-    id: String,
-    name: String,
-    why: String,
 }
 
 type Verdict = (Level, String, String);
@@ -146,7 +131,10 @@ impl Outlook {
             return verdict(Level::Bad, "Deadline missed", format!("{remaining} still to move."));
         }
         let at_risk = self.at_risk.len().max(one.vms_stuck.max(one.vms_unknown) as usize);
-        let is_calm = one.deadline_left_ms.is_none() && one.vms_unknown == 0;
+        let is_calm = one.deadline_left_ms.is_none()
+            && one.vms_unknown == 0
+            && (one.ended.is_empty() && one.fallen.is_empty() && one.gone.is_empty())
+            && full.report.doubles.is_empty();
         if at_risk > 0 && full.is_restore && is_calm {
             return verdict(
                 Level::Warning,
@@ -405,6 +393,10 @@ mod tests {
         let restore = FullReport { is_restore: true, ..full(&report) };
         let Outlook { level, detail, .. } = Outlook::new(&restore, Vec::new(), &status, &[], true);
         assert_eq!((level, &*detail), (Level::Warning, "1 VM cannot return yet."));
+
+        report.evacuation.ended.push(samples::moved("db"));
+        let restore = FullReport { is_restore: true, ..full(&report) };
+        assert_eq!(Outlook::new(&restore, Vec::new(), &status, &[], true).level, Level::Bad);
     }
 
     #[test]

@@ -41,12 +41,20 @@ pub(crate) fn collect(facts: &Facts) -> Vec<Row<'_>> {
     let row = |(id, Place { name, host, listed }): (&String, &Place<'_>)| {
         let (replica, verdict) = (replicas.get(id).copied(), verdicts.get(id).copied());
         let failover = failovers.get(id).copied();
+        let state = match state(*listed) {
+            VmState::Paused
+                if facts.whereabouts.just_resumed.get(id).is_some_and(|it| it == host) =>
+            {
+                VmState::Running
+            }
+            state => state,
+        };
         let mut vm = Vm {
             id: id.clone(),
             name: (*name).into(),
             host: (*host).into(),
             site: facts.host(host).map(|it| it.site.clone()),
-            state: special.get(id).copied().unwrap_or(state(*listed)),
+            state: special.get(id).copied().unwrap_or(state),
             level: Severity::Neutral,
             home: homes.get(id).filter(|it| **it != host).map(|it| (*it).clone()),
             protection: protection(facts, id, replica, verdict),

@@ -24,7 +24,7 @@ fn forecast(facts: &Facts, causes: &[Cause], id: &str) -> Option<Forecast> {
     let report = facts.reports.iter().find(|it| it.report.evacuation.id == id)?;
     let problems = Vec::from_iter(causes.iter().map(|it| it.problem.clone()));
     let is_partial = facts.peers.selections.contains_key(id);
-    let Outlook { level, headline, detail, .. } =
+    let Outlook { level, headline, detail, battery, at_risk, .. } =
         Outlook::new(report, Vec::new(), &facts.status, &problems, is_partial);
     let level = match level {
         Level::Bad => Severity::Bad,
@@ -32,7 +32,7 @@ fn forecast(facts: &Facts, causes: &[Cause], id: &str) -> Option<Forecast> {
         Level::Neutral => Severity::Neutral,
         Level::Good => Severity::Good,
     };
-    Some(Forecast { level, headline, detail: legible::name(&detail) })
+    Some(Forecast { level, headline, detail: legible::name(&detail), battery, at_risk })
 }
 
 fn of_evacuation(facts: &Facts, causes: &[Cause], one: &EvacuationInfo) -> Task {

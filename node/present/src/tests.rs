@@ -236,6 +236,15 @@ fn a_recovery_shows_its_progress_and_then_its_result() {
 }
 
 #[test]
+fn a_guest_that_was_just_resumed_runs_although_its_hosts_list_is_older() {
+    let mut facts = prepared();
+    facts.vms[..2].iter_mut().for_each(|it| it.run_state = "paused".into());
+    facts.whereabouts.just_resumed.insert("vm 01".into(), "a1".into());
+    let states = Vec::from_iter(describe(&facts).vms.iter().take(2).map(|it| it.state));
+    assert_eq!(states, [VmState::Running, VmState::Paused]);
+}
+
+#[test]
 fn a_vm_does_not_get_the_step_of_its_namesake() {
     let mut facts = prepared();
     facts.unprotect(1, Level::Warning);

@@ -1,6 +1,6 @@
 //! The driver's side of [`crate::ownership`]. Poll for outputs after each call that takes `&mut self`.
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use alloc::{collections::BTreeSet, string::String, vec::Vec};
 
 use super::Node;
 use crate::{
@@ -253,6 +253,12 @@ impl Node {
     /// The host to which the restore of an evacuation returns a VM.
     pub fn origin(&self, evacuation: EvacuationId, vm: VmId) -> Option<&str> {
         self.requests.origin(&self.movers(evacuation), vm)
+    }
+
+    /// The same, given the restore. `None` if that host has been removed.
+    pub fn home_in(&self, restore: EvacuationId, vm: VmId) -> Option<String> {
+        let home = self.requests.home(self.requests.selection(restore), vm)?;
+        self.directory().node(home).map(|it| it.name.clone())
     }
 
     fn change_owners<T>(

@@ -122,6 +122,20 @@ fn a_restore_waits_for_hosts_that_return_one_by_one() {
 }
 
 #[test]
+fn a_vm_whose_host_stays_away_returns_to_another_and_is_named() {
+    run(Sketch { vms: vec![8], destinations: 1, ..Sketch::default() }, async |world| {
+        lifeboat(world, "b1", "evacuate --from a --to b --yes", 0)?;
+        world.cluster_mut().kill_host("a1")?;
+        shows(world, "b1", "status", "Host a1 has been unreachable").await?;
+        lifeboat(world, "b1", "restore --yes --detach", 0)?;
+        until("the report names it", Duration::from_secs(120), async || {
+            Ok(lifeboat(world, "b1", "report", 0)?.contains("vm-1 (on a2, not a1)").then_some(()))
+        })
+        .await
+    });
+}
+
+#[test]
 fn an_evacuation_succeeds_without_a_pinned_vm() {
     run(
         Sketch { vms: vec![8; 2], sources: 1, destinations: 1, ..Sketch::default() },

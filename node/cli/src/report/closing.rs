@@ -57,7 +57,18 @@ pub(crate) fn closing(full: &FullReport, now: &Now) -> Vec<String> {
             "{hosts} have switched themselves off to save the battery. Switch them on when the power is back."
         )),
     };
-    off.into_iter().chain(arrivals(full, now)).map(|it| legible::name(&it)).collect()
+    let all = [off, arrivals(full, now), misplaced(full)];
+    all.into_iter().flatten().map(|it| legible::name(&it)).collect()
+}
+
+fn misplaced(full: &FullReport) -> Option<String> {
+    let all = full.restore.iter().flat_map(|it| &it.misplaced);
+    let names = all.map(|it| format!("{} (on {}, not {})", it.name, it.from, it.to));
+    let names = names.reduce(|all, one| all + ", " + &one)?;
+    Some(format!(
+        "These VMs are on another host of their site, because their own could not take them: {names}. \
+         If one had been recovered, its old disks stay on its own host, and `lifeboat kept` does not list them."
+    ))
 }
 
 fn arrivals(full: &FullReport, now: &Now) -> Option<String> {
@@ -179,7 +190,7 @@ mod tests {
 
     #[test]
     fn only_a_complete_restore_says_that_its_vms_are_home() {
-        let restored = |failure| Some(Restored { not_returned: vec![], missing: vec![], failure });
+        let restored = |failure| Some(Restored { failure, ..Restored::default() });
         check(
             |full, _, _| full.restore = restored(None),
             "web is home again on b1, and was paused for 80ms.",

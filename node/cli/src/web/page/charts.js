@@ -22,7 +22,7 @@ let firstSeen = new Map();
 /** @param {Vm} vm */
 export const isMigrating = vm => ["moving", "switching", "committing"].includes(vm.state);
 
-/** The time needed, the deadline and the battery on one scale. @param {Outlook} outlook @param {Evacuation} one */
+/** The time needed, the deadline and the battery on one scale. @param {Pick<Outlook, "time_left_ms" | "battery">} outlook @param {Evacuation} one */
 export function race({ time_left_ms: needed, battery }, { deadline_left_ms: deadline }, unknown = "unknown") {
   const longest = Math.max(needed ?? 0, deadline ?? 0, battery?.left_ms ?? 0);
   /** @param {string} label @param {number | null} ms @param {string} text @param {string} look */

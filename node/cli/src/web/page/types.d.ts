@@ -34,8 +34,10 @@ interface PresentVm {
 
 interface Task {
   id: string; kind: string; title: string; state: string; age_ms: number; vms_done: number; vms_total: number | null;
-  time_left_ms: number | null; forecast: { level: Level; headline: string; detail: string } | null; failure: string | null;
+  time_left_ms: number | null; forecast: Forecast | null; failure: string | null;
 }
+
+type Forecast = Pick<Outlook, "level" | "headline" | "detail" | "battery" | "at_risk">;
 
 interface Operation { id: string; kind: string; progress: { id: string; finished: boolean; text: string }[] }
 

@@ -1,9 +1,13 @@
 //! Finds the VMs that are away from home, and returns them all.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use lifeboat_protocol::{
     EvacuationId, NodeId, VmId, command::Command, selection::Selection, view::EvacuationView,
+    vm::Outcome,
 };
 
 use super::{
@@ -16,6 +20,9 @@ use crate::{
     daemon::answer::Handler,
     drivers::clock,
 };
+
+/// How long it may take until every host knows that an arrived guest runs.
+const LISTED_WITHIN: Duration = Duration::from_secs(5);
 
 impl Handler<'_> {
     /// The VMs that an evacuation moved, or that were recovered in its place, each with both hosts.
@@ -77,6 +84,12 @@ impl Handler<'_> {
                 found.undone.insert(view.id.to_string());
             }
         }
+        let just_resumed = views.iter().flat_map(|view| {
+            let is_new =
+                move |it: &Outcome| Duration::from_millis(it.end_ms) + LISTED_WITHIN > view.age;
+            self.node.outcomes_view(view.id).into_iter().filter(move |it| it.ran && is_new(it))
+        });
+        found.just_resumed = just_resumed.map(|it| (it.vm.to_string(), it.to)).collect();
         found.recovered = self.recovered().into_values().map(|it| it.id).collect();
         found.away = by_name(self.away(&views));
         found

@@ -6,11 +6,14 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use lifeboat_protocol::{
-    EvacuationId, evacuation::State, selection::Selection, view::EvacuationView,
+    EvacuationId, evacuation::State, selection::Selection, view::EvacuationView, vm::Outcome,
 };
 
 use crate::{
-    api::steering::Restored, daemon::answer::Handler, drivers::clock, legible, problem,
+    api::steering::{Restored, Returning},
+    daemon::answer::Handler,
+    drivers::clock,
+    legible, problem,
     problem::Problem,
 };
 
@@ -78,6 +81,14 @@ impl Handler<'_> {
                 legible::name(&names.join(", "))
             )),
         };
-        Some(Restored { not_returned, missing, failure })
+        Some(Restored { not_returned, missing, misplaced: self.misplaced(view.id), failure })
+    }
+
+    fn misplaced(&self, restore: EvacuationId) -> Vec<Returning> {
+        let misplaced = |Outcome { vm, name, to: at, .. }| {
+            let home = self.node.home_in(restore, vm).filter(|home| *home != at)?;
+            Some(Returning { id: vm.to_string(), name: legible::name(&name), from: at, to: home })
+        };
+        self.node.outcomes_view(restore).into_iter().filter_map(misplaced).collect()
     }
 }

@@ -12,34 +12,33 @@ export const counter = task => `${count(task.vms_done)} of ${optional(task.vms_t
 
 /** The evacuations and restores that the description calls active, the most urgent first. @param {View} view */
 function activeMigrations({ migrations, present }) {
-  if (!migrations) return [];
-  const reports = [migrations.report ?? [], migrations.other_reports].flat();
-  return migrations.outlooks.flatMap(outlook => {
-    const report = reports.find(one => one.evacuation.id === outlook.evacuation);
-    return report && present.tasks.some(task => task.id === outlook.evacuation && isActive(task)) ? [{ outlook, report }] : [];
+  const reports = [migrations?.report ?? [], migrations?.other_reports ?? []].flat();
+  const all = present.tasks.flatMap(({ id, forecast }) => {
+    const report = reports.find(one => one.evacuation.id === id);
+    return report && forecast ? [{ forecast, report }] : [];
   });
+  return all.sort((one, other) => Number(other.forecast.level === "bad") - Number(one.forecast.level === "bad"));
 }
 
-/** @param {Task} task @param {{outlook: Outlook, report: EvacuationReport} | undefined} migration */
+/** @param {Task} task @param {{forecast: Forecast, report: EvacuationReport} | undefined} migration */
 function progressCard(task, migration) {
-  const { outlook, report } = migration ?? {};
-  const { forecast } = task;
+  const { forecast, report } = migration ?? {};
   return html("section", { class: "card progress", "data-task": task.id },
     html("div", { class: "heading" },
       html("h2", {}, task.title), task.state === "stalled" && badge("warning", "stalled"),
       html("span", { class: "counter" }, html("b", {}, counter(task)), task.vms_total === 1 ? " VM" : " VMs")),
     bar([task.vms_total ? task.vms_done / task.vms_total : 0, "busy"]),
-    outlook && report && forecast && html("div", { class: "figures" },
+    forecast && report && html("div", { class: "figures" },
       html("p", { class: "forecast" }, badge(forecast.level, forecast.headline), " ", forecast.detail,
         html("span", { class: "note" }, ` ${size(report.evacuation.bytes_left)} to send.`)),
-      html("dl", { class: "race" }, ...race(outlook, report.evacuation, "–"))));
+      html("dl", { class: "race" }, ...race({ ...forecast, time_left_ms: task.time_left_ms }, report.evacuation, "–"))));
 }
 
 /** @param {View} view */
 export function showProgress(view) {
   const migrations = activeMigrations(view);
   put("work", ...view.present.tasks.filter(isActive).map(task =>
-    progressCard(task, migrations.find(one => one.outlook.evacuation === task.id))));
+    progressCard(task, migrations.find(one => one.report.evacuation.id === task.id))));
   byId("charts").hidden = !migrations.length;
   if (migrations.length) showCharts(view.migrations?.link_history ?? [], migrations[0].report);
 }
@@ -50,13 +49,13 @@ export function activities(view) {
   const all = new Map();
   const arriving = view.migrations?.vms.filter(vm => vm.state === "arriving") ?? [];
   const targets = new Map(arriving.map(vm => [vm.id, ` to ${vm.host}`]));
-  for (const { outlook, report } of activeMigrations(view)) {
+  for (const { forecast, report } of activeMigrations(view)) {
     for (const vm of report.waiting.filter(one => one.heard)) {
       const text = `${vm.state}${targets.get(vm.id) ?? ""}, ${size(vm.remaining_bytes)} to send`;
       all.set(vm.id, isMigrating(vm) ? { text, look: "busy", part: 1 - vm.remaining_bytes / vm.memory_bytes }
         : { text: vm.reasons.join("; ") || vm.state, look: "neutral" });
     }
-    for (const { id, why } of outlook.at_risk) {
+    for (const { id, why } of forecast.at_risk) {
       const { what, step } = parseProblem(why);
       all.set(id, { ...all.get(id), text: step ? `${what}; ${step}` : what, look: "bad" });
     }
