@@ -37,6 +37,9 @@ pub struct FullReport {
     pub battery: Vec<super::outage::BatteryPoint>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_restore: bool,
+    /// Whether a restore has cancelled it and returned its VMs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_undone: bool,
     /// Only for a restore that is done.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<super::steering::Restored>,

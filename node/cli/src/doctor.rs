@@ -25,7 +25,6 @@ use super::status::differences;
 use crate::api::Terms;
 use crate::api::diagnosis::{Diagnosis, HostHealth, LinkHealth};
 use crate::api::peer_data::DifferenceInfo;
-use crate::api::present::Situation;
 use crate::config::{Config, DEFAULT_PATH, HypervisorKind};
 use crate::control::ClientError;
 use crate::gate::HOOK;
@@ -110,9 +109,10 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
         }
     }?;
     if !diagnosis.ready {
-        let is_outage = present.is_some_and(|it| it.situation == Situation::Outage);
-        let what =
-            if is_outage { "hosts with VMs are unreachable" } else { "not ready to evacuate" };
+        let mut causes = present.iter().flat_map(|it| &it.causes);
+        let is_outage =
+            causes.any(|it| matches!(it.problem.code, Code::HostUnreachable | Code::VmsStranded));
+        let what = if is_outage { "hosts are unreachable" } else { "not ready to evacuate" };
         return Err(Failure::NotDone(problem!(
             NotReady,
             "{what}; solve the problems above, and run `lifeboat doctor` again"

@@ -18,7 +18,7 @@ use super::replicas::{operation, overview::replica_ages, points::services};
 use super::{vms, web};
 use crate::api::recovered::Recovered;
 use crate::api::savings::FullReport;
-use crate::api::{Arrived, EvacuationInfo, Report, Request, VmInfo};
+use crate::api::{Arrived, Report, Request, VmInfo};
 use crate::render::problems::with_problems;
 use crate::render::replicas::{service_table, span};
 use crate::render::table::{row, table, text};
@@ -128,7 +128,7 @@ fn vm_problems(report: &Report) -> Vec<Problem> {
 
 fn render(full: &FullReport, is_verbose: bool) -> String {
     let FullReport { report, savings, recovered, .. } = full;
-    let mut out = heading(&report.evacuation, full.is_restore);
+    let mut out = heading(full);
     if !report.arrived.is_empty() {
         let table = if is_verbose { table_of_arrivals(full) } else { brief_arrivals(full) };
         let _ = write!(out, "\n\nARRIVED\n{table}");
@@ -173,14 +173,15 @@ fn render(full: &FullReport, is_verbose: bool) -> String {
     out
 }
 
-fn heading(one: &EvacuationInfo, is_restore: bool) -> String {
-    let (kind, of) = if is_restore { ("restore", "from") } else { ("evacuation", "of") };
+fn heading(full: &FullReport) -> String {
+    let one = &full.report.evacuation;
+    let (kind, of) = if full.is_restore { ("restore", "from") } else { ("evacuation", "of") };
     let mut out = format!(
         "{kind} {} {of} {} to {}: {}, started on {} {} ago",
         one.id,
         one.from.join(", "),
         one.to.join(", "),
-        one.state,
+        if full.is_undone { "restored" } else { &one.state },
         one.initiator,
         time(one.age_ms)
     );

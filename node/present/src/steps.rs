@@ -36,12 +36,18 @@ pub(crate) fn of(facts: &Facts, row: &Row<'_>) -> Vec<(Severity, Problem)> {
         return found;
     }
     let is_replica_cut_off = vm.replica_host.as_ref().is_some_and(|it| {
-        facts.host(it).is_some()
-            && !facts.is_heard(it)
+        facts.host(it).is_some_and(|host| !host.is_heard() || !host.hypervisor_up)
             && !facts.peers.outage.switched_off.contains(it)
     });
+    // Another host's hypervisor is a problem of that host, and a check may be older than its return.
+    let is_own = |problem: &Problem| {
+        problem.code != Code::HypervisorDown
+            || facts.host(&vm.host).is_some_and(|it| !it.hypervisor_up)
+    };
     if let Some(one) = replica.filter(|_| !is_replica_cut_off) {
-        found.extend(Trouble::of(one).map(|it| (Severity::Warning, it.into())));
+        found.extend(
+            Trouble::of(one).map(Problem::from).filter(is_own).map(|it| (Severity::Warning, it)),
+        );
     }
     let Some(verdict) = verdict else { return found };
     let others = facts.beyond(vm.site.as_deref());
@@ -53,7 +59,8 @@ pub(crate) fn of(facts: &Facts, row: &Row<'_>) -> Vec<(Severity, Problem)> {
         (&verdict.site_loss, is_replica_cut_off || is_alone),
         (&verdict.power_failure, has_no_way_out),
     ];
-    for (level, problem) in fates.into_iter().filter(|it| !it.1).filter_map(|it| of_fate(it.0)) {
+    let fates = fates.into_iter().filter(|it| !it.1).filter_map(|it| of_fate(it.0));
+    for (level, problem) in fates.filter(|it| is_own(&it.1)) {
         let is_pending = problem.code == Code::VmUnchecked && facts.is_checking()
             || problem.code == Code::TestOverdue && facts.is_testing();
         let lacks_replica = problem.code == Code::VmUnprotected;
@@ -91,7 +98,8 @@ fn of_fate(fate: &Fate) -> Option<(Severity, Problem)> {
 
 /// Whether a VM that is away should rather return than have this solved.
 pub(crate) fn can_wait(problem: &Problem) -> bool {
-    problem.code == Code::TestOverdue || problem.code_name() == Some(BOOT_UNTRIED)
+    matches!(problem.code, Code::TestOverdue | Code::RuntimeUnknown | Code::LinkUnmeasured)
+        || problem.code_name() == Some(BOOT_UNTRIED)
 }
 
 /// The driver's code for a replica whose host has yet to try its definition. That passes by itself.

@@ -245,6 +245,21 @@ fn a_guest_that_was_just_resumed_runs_although_its_hosts_list_is_older() {
 }
 
 #[test]
+fn a_host_that_is_still_booting_is_one_problem() {
+    let mut facts = prepared();
+    (facts.status.node, facts.status.hosts[1].hypervisor_up) = ("a1".into(), false);
+    for one in facts.replicas() {
+        one.problem = Some(problem!(HostUnreachable, "b1 is unreachable"));
+    }
+    let down = Some(problem!(HypervisorDown, "b1: the hypervisor does not answer"));
+    facts.verdicts()[0].power_failure =
+        Fate::new(Outcome::Unknown, None).with(Level::Unknown, down);
+    let expected =
+        "the hypervisor of b1 does not answer; run `lifeboat doctor` there [hypervisor-down]";
+    assert_eq!(problems(&describe(&facts)), [expected]);
+}
+
+#[test]
 fn a_vm_does_not_get_the_step_of_its_namesake() {
     let mut facts = prepared();
     facts.unprotect(1, Level::Warning);

@@ -122,7 +122,7 @@ pub fn tasks(tasks: &[&Task], selections: &BTreeMap<String, String>) -> String {
     if tasks.is_empty() {
         return String::new();
     }
-    let mut made = table(&["id", "state", ">vms", ">started", "~task"]);
+    let mut made = table(&["id", "state", ">vms done", ">started", "~task"]);
     for task in tasks {
         let vms = match task.vms_total {
             Some(total) => format!("{} of {total}", task.vms_done),

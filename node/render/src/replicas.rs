@@ -114,7 +114,7 @@ pub fn evacuation_time(one: &EvacuationTime) -> String {
     let Some(duration) = one.duration_ms.map(time) else {
         let to = one.to.join(",");
         return format!(
-            "No VM could leave site {site} now; see `lifeboat plan --from {site} --to {to}`."
+            "No VM could migrate from site {site} now, so only replicas would save them; see `lifeboat plan --from {site} --to {to}`."
         );
     };
     let (count, bytes) = (vms(one.vms), size(one.bytes));

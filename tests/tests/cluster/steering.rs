@@ -50,6 +50,11 @@ fn a_restore_returns_only_what_its_evacuation_moved() {
         lifeboat(world, "a2", "restore", 2)?;
         lifeboat(world, "a2", "restore --yes", 0)?;
         ensure!(hosts(world).await? == after_drill, "{:?}", hosts(world).await?);
+        let report = lifeboat(world, "a2", "report", 0)?;
+        ensure!(report.starts_with("restore "), "{report}");
+        let all = world.status("a2").await?.evacuations;
+        let undone = all.iter().find(|it| it.state == "cancelled").unwrap();
+        shows(world, "a2", &format!("report {}", undone.id), ": restored, started").await?;
         let again = lifeboat(world, "a2", "restore --yes", 0)?;
         ensure!(again.contains("No VM of evacuation"), "{again}");
         world.all_intact().await

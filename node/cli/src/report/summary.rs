@@ -67,7 +67,7 @@ pub(crate) fn summary(full: &FullReport, is_verbose: bool) -> String {
         let _ = write!(out, ", {} {have} moved in evacuation {}", words::vms(other.vms), other.id);
     }
     match &report.measures {
-        Some(measures) if !is_verbose && one.state == "done" => {
+        Some(measures) if !is_verbose && (one.state == "done" || full.is_undone) => {
             let _ = write!(out, ". That took {}.", time(measures.total_ms));
         }
         _ if !is_verbose => out.push('.'),

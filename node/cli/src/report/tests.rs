@@ -2,7 +2,7 @@ use super::measures::table_of_measures;
 use super::*;
 use crate::api::samples;
 use crate::api::savings::{Saved, SavingsInfo};
-use crate::api::{Arrived, DoubleInfo, Measures, MovedBy};
+use crate::api::{Arrived, DoubleInfo, EvacuationInfo, Measures, MovedBy};
 
 /// As an older daemon sends it.
 fn without_savings(report: &Report) -> FullReport {

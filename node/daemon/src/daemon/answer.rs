@@ -82,6 +82,9 @@ impl Handler<'_> {
                 let refusal = if id.is_some() { Refusal::wrong } else { Refusal::not_now };
                 let mut full = self.reporter().report(id.as_deref()).map_err(refusal)?;
                 full.is_restore = self.restore_id(&full.report.evacuation.id).is_some();
+                let one = &full.report.evacuation;
+                full.is_undone =
+                    one.state == "cancelled" && self.whereabouts().undone.contains(&one.id);
                 full.restore = self.restored(&full.report.evacuation.id);
                 now(Answer::Report(Box::new(full), select::descriptions(self.node)))
             }

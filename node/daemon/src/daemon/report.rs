@@ -211,6 +211,7 @@ impl<'a> Reporter<'a> {
             at_risk: None,
             battery,
             is_restore: false,
+            is_undone: false,
             restore: None,
         })
     }

@@ -7,6 +7,7 @@ use lifeboat_hypervisor::{
     inheritance::{Key, Source},
     replicas::{Replica, Terms},
 };
+use lifeboat_protocol::codes::Code;
 
 use crate::{
     api::replicas::{
@@ -110,9 +111,12 @@ pub(crate) fn of_source(host: &str, status: &Status, reports: &Reports) -> Optio
         reports.get(&terms.host).map(|it| it.replicas.iter().find(|it| it.vm == protected.vm));
     // The replica's host knows best.
     let age_s = held.map_or(status.age_ms, |it| it?.age_ms).map(|age| age / 1000);
+    // That host has answered since, and the next round will show whether anything is still wrong.
+    let is_retried = held.is_some() && (status.is_due || status.is_running);
     let problem = status
         .problem
         .as_ref()
+        .filter(|it| !(is_retried && it.code == Code::HostUnreachable))
         .map(Problem::legible)
         .or_else(|| obstacle(held.flatten()?).filter(|_| !status.is_requested));
     Some(ReplicaInfo {

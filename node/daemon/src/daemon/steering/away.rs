@@ -72,7 +72,7 @@ impl Handler<'_> {
         journeys.into_iter().filter_map(returning).collect()
     }
 
-    pub(super) fn whereabouts(&self) -> Whereabouts {
+    pub(in crate::daemon) fn whereabouts(&self) -> Whereabouts {
         let views = self.node.evacuations_view(clock::now());
         let (mut found, mut returned) = (Whereabouts::default(), BTreeSet::new());
         for view in views.iter().rev() {

@@ -67,8 +67,9 @@ impl Handler<'_> {
         let is_off = |vm: &mut Returning| self.node.is_absent(clock::now(), NodeId::of(&vm.to));
         let off = BTreeSet::from_iter(vms.extract_if(.., is_off).map(|vm| vm.to));
         let (client, has_preflight) = (self.checks.client(), self.hypervisor.has_preflight());
+        let recovered = self.recovered().into_values().map(|it| it.id).collect();
         later(async move {
-            let checked = way_back::check(&client, &vms, has_preflight).await;
+            let checked = way_back::check(&client, &vms, &recovered, has_preflight).await;
             Ok(WayBack { switched_off: off.into_iter().collect(), ..checked })
         })
     }

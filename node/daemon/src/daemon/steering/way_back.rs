@@ -40,7 +40,13 @@ pub(in crate::daemon) async fn closed_ports(
         .collect()
 }
 
-pub(super) async fn check(client: &Client, vms: &[Returning], has_preflight: bool) -> WayBack {
+/// `recovered`: the ids of the VMs that were recovered from their homes.
+pub(super) async fn check(
+    client: &Client,
+    vms: &[Returning],
+    recovered: &BTreeSet<String>,
+    has_preflight: bool,
+) -> WayBack {
     let (deadline, mut homes) =
         (Instant::now() + CheckRequest::WITHIN, BTreeMap::<&str, BTreeSet<String>>::new());
     vms.iter().for_each(|vm| _ = homes.entry(&vm.from).or_default().insert(vm.to.clone()));
@@ -51,7 +57,12 @@ pub(super) async fn check(client: &Client, vms: &[Returning], has_preflight: boo
             Vec::from_iter(homes),
             deadline
         ))),
-        join_all(vms.iter().filter(|_| has_preflight).map(|vm| findings(client, vm, deadline))),
+        join_all(vms.iter().filter(|_| has_preflight).map(|vm| findings(
+            client,
+            vm,
+            recovered.contains(&vm.id),
+            deadline
+        ))),
         join_all(vms.iter().map(|vm| restarted(client, vm, deadline))),
     );
     let (blockers, overwritten): (Vec<_>, Vec<_>) = checked.into_iter().flatten().unzip();
@@ -69,6 +80,7 @@ pub(super) async fn check(client: &Client, vms: &[Returning], has_preflight: boo
 async fn findings(
     client: &Client,
     Returning { id, name, from, to }: &Returning,
+    is_recovered: bool,
     deadline: Instant,
 ) -> Option<(Option<String>, Vec<String>)> {
     let (vm, config) = (id.parse().ok()?, client.config());
@@ -86,7 +98,10 @@ async fn findings(
     let (to, checked) = checked;
     Some(match checked {
         Ok(found) => {
-            let blocker = found.findings.iter().find(|it| it.blocks);
+            // A home that has just booted is about to undefine the old copy, and the VM waits for that.
+            let is_passing =
+                is_recovered && found.findings.iter().any(|it| it.code == "uuid-taken");
+            let blocker = found.findings.iter().find(|it| it.blocks && !is_passing);
             let overwritten = found.findings.iter().filter(|it| it.code == "volume-overwritten");
             (
                 blocker.map(|it| format!("{name} cannot migrate to {to}: {it}")),

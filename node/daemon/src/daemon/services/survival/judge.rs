@@ -265,7 +265,7 @@ impl Facts<'_> {
         let site_loss = if is_down { site_loss.with(Level::Bad, down.clone()) } else { site_loss };
         let power_failure = match down {
             Some(_) => site_loss.clone().with(Level::Bad, down),
-            None => self.power_failure(&site_loss),
+            None => self.power_failure(site, &site_loss),
         };
         VmSurvival {
             id: id.into(),
@@ -295,7 +295,7 @@ impl Facts<'_> {
         self.escape.clone().ok()??.at_risk.clone()
     }
 
-    fn power_failure(&self, site_loss: &Fate) -> Fate {
+    fn power_failure(&self, site: &str, site_loss: &Fate) -> Fate {
         let escape = match &self.escape {
             Ok(Some(escape)) => escape,
             Ok(None) => {
@@ -330,7 +330,8 @@ impl Facts<'_> {
         let no_battery = battery.is_none().then(|| {
             problem!(
                 RuntimeUnknown,
-                "the runtime of its host's battery is unknown; set power.ups, or state the runtime, such as with `lifeboat config set host.runtime=15m`"
+                "the battery's runtime at site {site} is unknown; set power.ups there, or state the runtime, such as with `lifeboat config set --site {} host.runtime=15m`",
+                shell::word(site)
             )
         });
         let assumed = self.is_link_assumed.then(|| {
