@@ -18,11 +18,11 @@ touch "$operations"
 isolate A
 eventually failover_is b1 db blocked
 says b1 failover '.vms[0] | tostring | test("cannot store the task")'
-eventually has_event b1 'db.*cannot store the operation.*failover-blocked'
+eventually has_event b1 'db.*cannot store the task.*failover-blocked'
 expect_history db 'start a1, stop a1'
 
 echo '== the repair'
 rm "$operations"
 eventually expect_history db 'start a1, stop a1, start b1'
 expect_equal 'announcements' "$(count_events 'failover begins')" 1
-expect_equal 'alarms' "$(count_events 'cannot store the operation')" 1
+expect_equal 'alarms' "$(count_events 'cannot store the task')" 1
