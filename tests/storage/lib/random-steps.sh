@@ -4,7 +4,7 @@
 # KIND:WEIGHT. Some kinds seldom apply, so a weight counts four times until the episode has drawn its kind.
 KINDS=(power_cut:4 power_on:4 reboot:2 partition:2 reconnect:2 evacuate:2 cut_migration:2 restart:3 virsh_migrate:2
     recover:8 recover_again:8 cut_recovery:4 unfence:6 unfence_former:6 remove:2 rejoin:6 drill:3 replace:4 restore:2 set:2
-    restore_all:3 remove_kept:4)
+    restore_all:3 remove_kept:12)
 
 # isolated[HOST]: no packet reaches it.
 # excluded[HOST/VM]: the operator has confirmed not to recover or unfence the VM there.
