@@ -62,6 +62,6 @@ impl LastTest {
         let reason =
             self.reason.as_deref().map(|it| it.split_once("; ").map_or(it, |(why, _)| why));
         let what = format!("its last test failed: {}", reason.unwrap_or("no reason is known"));
-        (legible::name(&what), "look at its copy with `lifeboat recover --test --keep VM`")
+        (legible::name(&what), "to look at its copy, repeat its test with `--keep`")
     }
 }

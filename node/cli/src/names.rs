@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use lifeboat_protocol::selection::Patterns;
+use tokio::time::{Instant, sleep};
 
 use super::{connect::Daemon, failure::Failure};
 use crate::{
@@ -19,6 +20,9 @@ use crate::{
 };
 
 const PATIENCE: Duration = Duration::from_secs(5);
+/// How long a VM that libvirt has just defined may be missing from the list: its host's next look, and the gossip.
+const LISTED_WITHIN: Duration = Duration::from_secs(4);
+const ASK_EVERY: Duration = Duration::from_millis(200);
 
 /// The VMs that a command can act on.
 #[derive(Debug, Clone, Copy)]
@@ -109,13 +113,11 @@ pub(super) async fn all(daemon: &Daemon) -> Vec<VmName> {
 }
 
 /// Asks the other hosts only if a word is no name or UUID that this one lists.
-async fn named(daemon: &Daemon, words: &[String]) -> Vec<Known> {
+async fn named(daemon: &Daemon, words: &[String]) -> Option<Vec<Known>> {
     if words.is_empty() {
-        return Vec::new();
+        return None;
     }
-    let Ok(listed) = daemon.call::<Vec<VmInfo>>(&Request::Vms, PATIENCE).await else {
-        return Vec::new();
-    };
+    let listed: Vec<VmInfo> = daemon.call(&Request::Vms, PATIENCE).await.ok()?;
     let is_listed = |word: &String| listed.iter().any(|it| is_called(word, &it.id, &it.name));
     let mut known = BTreeMap::new();
     if !words.iter().all(is_listed) {
@@ -126,7 +128,20 @@ async fn named(daemon: &Daemon, words: &[String]) -> Vec<Known> {
         (vm.name, vm.is_listed) = (name, true);
         vm.places.push(host);
     }
-    known.into_values().collect()
+    Some(known.into_values().collect())
+}
+
+/// The same for a command that needs listed VMs. A script may define a VM and name it at once.
+async fn named_once_listed(daemon: &Daemon, words: &[String]) -> Vec<Known> {
+    let deadline = Instant::now() + LISTED_WITHIN;
+    loop {
+        let Some(known) = named(daemon, words).await else { return Vec::new() };
+        let is_listed = |word: &String| matching(word, &known).iter().any(|it| it.is_listed);
+        if words.iter().all(is_listed) || Instant::now() >= deadline {
+            return known;
+        }
+        sleep(ASK_EVERY).await;
+    }
 }
 
 /// Adds what replicas and owners say. Only they may know the VMs of a lost host.
@@ -162,7 +177,10 @@ pub(crate) async fn select(
     words: &mut Vec<String>,
     among: Among<'_>,
 ) -> Result<(), Failure> {
-    let mut known = named(daemon, words).await;
+    let mut known = match among {
+        Among::Listed => named_once_listed(daemon, words).await,
+        _ => named(daemon, words).await.unwrap_or_default(),
+    };
     if words.iter().any(|word| is_pattern(word) && exact(word, &known).is_empty()) {
         known = completed(daemon, known).await?;
     }
@@ -198,7 +216,7 @@ pub(crate) async fn select_names(
     what: &str,
 ) -> Result<(), Failure> {
     let mut known = match daemon {
-        Some(daemon) => named(daemon, words).await,
+        Some(daemon) => named(daemon, words).await.unwrap_or_default(),
         None => Vec::new(),
     };
     for name in names {
@@ -230,7 +248,7 @@ pub(crate) fn refuse_unlisted<'a>(
 /// The same rule for an evacuation, which stores its patterns and also applies them to VMs that appear later. Its hosts
 /// know no managers' names, and would read an exact name as a pattern. Returns the hosts that list the selected VMs.
 pub(super) async fn expand(daemon: &Daemon, words: &mut Vec<String>) -> Vec<String> {
-    let known = named(daemon, words).await;
+    let known = named_once_listed(daemon, words).await;
     let selected = words.iter().flat_map(|word| matching(word, &known));
     let hosts = selected.flat_map(|it| it.places.clone()).collect();
     *words = words.iter().flat_map(|it| expanded(it, &known)).collect();

@@ -37,7 +37,7 @@ hard_reboot
 eventually expect_output 'migrate="never"' virsh_at a1 dumpxml $vm
 lifeboat policy shop --migrate auto
 eventually expect_output shop lifeboat_at b1 vms
-says b1 vms '.[0].manager_name == "shop"'
+eventually says b1 vms '.[0].manager_name == "shop"'
 
 echo "== it does not start while the record of its overlays is unreadable"
 record=$(host_path a1 "/var/lib/lifeboat/protected/$(virsh_at a1 domuuid $vm).json")

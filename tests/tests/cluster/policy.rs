@@ -21,7 +21,7 @@ fn shown(world: &World, words: &str) -> anyhow::Result<Value> {
     Ok(serde_json::from_str(&policy(world, &format!("{words} --json"), 0, "")?)?)
 }
 
-/// Defines a shut-off VM, and waits until b1 knows it. Returns its UUID.
+/// Defines a shut-off VM, and names it at once on b1. Returns its UUID.
 async fn define(
     world: &World,
     host: &str,
@@ -33,10 +33,8 @@ async fn define(
     let definition = json!({ "uuid": uuid, "name": name, "memory": 4096, "policy": policy });
     let request = Request::Define { definition: serde_json::from_value(definition)? };
     world.cluster().ask_hypervisor::<Value>(host, &request).await?;
-    until("b1 lists it", WITHIN, async || {
-        Ok((world.lifeboat("b1", &["vms", &uuid])?.code == Some(0)).then_some(()))
-    })
-    .await?;
+    let listed = world.lifeboat("b1", &["vms", &uuid])?;
+    ensure!(listed.code == Some(0), "a command waits for a new VM: {listed:?}");
     Ok(uuid)
 }
 

@@ -98,10 +98,7 @@ async fn findings(
     let (to, checked) = checked;
     Some(match checked {
         Ok(found) => {
-            // A home that has just booted is about to undefine the old copy, and the VM waits for that.
-            let is_passing =
-                is_recovered && found.findings.iter().any(|it| it.code == "uuid-taken");
-            let blocker = found.findings.iter().find(|it| it.blocks && !is_passing);
+            let blocker = lasting_blocker(&found.findings, is_recovered);
             let overwritten = found.findings.iter().filter(|it| it.code == "volume-overwritten");
             (
                 blocker.map(|it| format!("{name} cannot migrate to {to}: {it}")),
@@ -116,10 +113,37 @@ async fn findings(
     })
 }
 
+/// A home that has just booted is about to undefine a recovered VM's old copy and to set its disks aside. The VM waits
+/// for that.
+fn lasting_blocker(findings: &[Finding], is_recovered: bool) -> Option<&Finding> {
+    let has_old_copy = is_recovered && findings.iter().any(|it| it.code == "uuid-taken");
+    let is_of_old_copy = |it: &Finding| {
+        has_old_copy && matches!(&*it.code, "uuid-taken" | "file-exists" | "file-in-use")
+    };
+    findings.iter().find(|it| it.blocks && !is_of_old_copy(it))
+}
+
 async fn restarted(client: &Client, vm: &Returning, deadline: Instant) -> Option<String> {
     let (_, policy) = policies::read(client, &vm.from, vec![vm.id.parse().ok()?], deadline)
         .await
         .ok()?
         .pop_first()?;
     (policy.restart == Some(Consent::Always)).then(|| vm.name.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_copy_hides_only_the_blockers_that_go_with_it() {
+        let first = |codes: &[&str], is_recovered| {
+            let findings = Vec::from_iter(codes.iter().map(|it| Finding::blocker(it, "", "")));
+            lasting_blocker(&findings, is_recovered).map(|it| it.code.clone())
+        };
+        assert_eq!(first(&["uuid-taken", "file-exists"], true), None);
+        assert_eq!(first(&["uuid-taken", "bridge-missing"], true).unwrap(), "bridge-missing");
+        assert_eq!(first(&["uuid-taken"], false).unwrap(), "uuid-taken");
+        assert_eq!(first(&["file-exists"], true).unwrap(), "file-exists");
+    }
 }
