@@ -153,6 +153,9 @@ pub struct Arrivals {
     all: Map<VmId, Arrival>,
     /// Those that are over, as long as their sources may not know.
     pub(crate) settled: AllSettled,
+    /// The memory of each guest that the hypervisor receives without a reservation: an administrator migrates it, or the
+    /// journal has lost its arrival.
+    unreserved: Map<VmId, u64>,
 }
 
 /// Memory that an arriving VM needs.
@@ -208,11 +211,19 @@ impl Arrivals {
 
     /// Memory set aside for arrivals that the hypervisor does not count yet.
     pub fn reserved(&self) -> u64 {
+        let unreserved = self.unreserved.iter().filter(|(vm, _)| !self.all.contains_key(*vm));
         self.all
             .values()
             .filter(|arrival| !arrival.counted)
             .map(Arrival::memory_needed)
+            .chain(unreserved.map(|(_, memory)| with_overhead(*memory)))
             .fold(self.settled.reserved(), u64::saturating_add)
+    }
+
+    /// Takes the guests that the hypervisor receives and does not list yet, each with its memory.
+    pub(crate) fn set_incoming(&mut self, guests: impl Iterator<Item = (VmId, u64)>) {
+        let is_reserved = |vm: &VmId| self.all.contains_key(vm) || self.settled.is_new(*vm);
+        self.unreserved = guests.filter(|(vm, _)| !is_reserved(vm)).collect();
     }
 
     /// The host's figures are new: they hold what the hypervisor lists, and what has vanished from its

@@ -1,7 +1,7 @@
 //! The one order of all VMs that want the link, computed identically everywhere from gossip.
 //!
 //! What is under way comes first (nothing is paused half way), nearest to its end first, whatever its
-//! class, unless one must be away by a time that presses. Before that comes what would take as long as everything else together, since its streams or its host are
+//! class, unless one must be away by a time that presses, or a higher class would be late for it. Before that comes what would take as long as everything else together, since its streams or its host are
 //! slow: else each shorter one that begins would hold it up, and the end would wait for it. One such VM of an idle host counts as
 //! under way before it has begun. Last comes a VM that does
 //! not converge and may not be escalated: that has what all others leave over. Of those that wait:
@@ -28,7 +28,7 @@ use crate::{
     ids::{NodeId, VmId},
     message::{HeadVm, Stage},
     order::groups::{Unit, Units},
-    order::late::{PRESSING, give_way, has_ample_time, let_first},
+    order::late::{PRESSING, give_way, give_way_to_higher, has_ample_time, let_first},
     pause::FIRST_PAUSE_MS,
     sorted::{Map, Set},
     time::nanoseconds,
@@ -189,6 +189,7 @@ pub fn common_order(
     for one in order.iter_mut().filter(|one| one.waits()) {
         one.vm.priority = units.get(&one.vm).map_or(one.vm.priority, |unit| unit.priority);
     }
+    give_way_to_higher(tuning, capacity, &mut order);
     let late = give_way(tuning, capacity, whole, &mut order);
     let late = let_first(tuning, capacity, late, &mut order);
     figures.joining = figures.that_join(&late, &order);
@@ -604,10 +605,24 @@ mod tests {
         assert_eq!(numbers(&[bulk, urgent, contender(3, 1, 50, None)]), [2, 3, 1]);
         let unhurried = contender(2, 10, 90, Some(300));
         assert_eq!(numbers(&[bulk, unhurried]), [1, 2]);
+        let equal = contender(2, 10, 10, Some(60));
         bulk.time_left = Some(Duration::from_secs(200));
-        assert_eq!(numbers(&[bulk, urgent]), [1, 2], "it must be away as well");
+        assert_eq!(numbers(&[bulk, equal]), [1, 2], "it must be away as well");
         bulk.time_left = Some(Duration::from_secs(2000));
-        assert_eq!(numbers(&[bulk, urgent]), [2, 1], "it has time enough");
+        assert_eq!(numbers(&[bulk, equal]), [2, 1], "it has time enough");
+    }
+
+    #[test]
+    fn what_moves_never_makes_a_higher_class_late() {
+        let mut low = contender(1, 15, 10, Some(30));
+        low.vm.stage = Stage::Moving;
+        let mut high = contender(2, 20, 90, Some(30));
+        assert_eq!(numbers(&[low, high]), [2, 1]);
+        high.vm.stage = Stage::Moving;
+        assert_eq!(numbers(&[low, high]), [2, 1], "also once it has begun");
+        for (seconds, why) in [(10, "both are in time"), (40, "it is late anyway")] {
+            assert_eq!(numbers(&[low, contender(2, seconds, 90, Some(30))]), [1, 2], "{why}");
+        }
     }
 
     #[test]

@@ -197,6 +197,11 @@ pub trait Hypervisor: Send + Sync + 'static {
         self.vms().await
     }
 
+    /// The guests that the last list left out because they are still being received, each with its memory in bytes.
+    fn incoming(&self) -> Vec<(VmId, u64)> {
+        Vec::new()
+    }
+
     /// The policies of those of `vms` that this host has.
     async fn policies(
         &self,

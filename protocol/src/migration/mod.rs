@@ -115,6 +115,10 @@ impl State {
     pub(crate) fn arrivals(&self) -> &Arrivals {
         &self.arrivals
     }
+
+    pub(crate) fn set_incoming(&mut self, guests: impl Iterator<Item = (VmId, u64)>) {
+        self.arrivals.set_incoming(guests);
+    }
 }
 
 /// [`State`] with the components that it reads.

@@ -239,6 +239,12 @@ impl Node {
         self.migration.note_resumed(now, id);
     }
 
+    /// Sets the guests that the hypervisor receives and does not list yet, each with its memory in bytes. Call it before
+    /// each [`Input::Vms`](crate::Input::Vms).
+    pub fn set_incoming(&mut self, guests: impl IntoIterator<Item = (VmId, u64)>) {
+        self.migration.set_incoming(guests.into_iter());
+    }
+
     /// The VMs that have left, and that the hypervisor is not yet known to have undefined.
     pub fn stale_definitions(&self) -> Vec<VmId> {
         self.migration.stale_definitions().collect()

@@ -56,6 +56,35 @@ pub(crate) fn give_way(
     with
 }
 
+/// Lets migrations give way to VMs of higher classes that would miss their limits for that alone, even if the lower
+/// ones then miss theirs.
+pub(crate) fn give_way_to_higher(tuning: Tuning, capacity: BytesPerSec, order: &mut [Contender]) {
+    let moves = |one: &Contender| {
+        one.vm.stage == Stage::Moving && !one.vm.yields && !one.sends_its_last(capacity)
+    };
+    let Some(lowest) = order.iter().filter(|one| moves(one)).map(|one| one.vm.priority).min()
+    else {
+        return;
+    };
+    let limited = order.iter().filter(|one| one.time_left.is_some() && one.vm.priority > lowest);
+    let classes: Set<Reverse<u8>> = limited.map(|one| Reverse(one.vm.priority)).collect();
+    for &Reverse(class) in classes.iter().take(tuning.of(TRIED_FIRST)) {
+        let is_lower = |one: &Contender| moves(one) && one.vm.priority < class;
+        // A higher one that has begun may still be behind a lower one that is nearer to its end.
+        let mut trial = order.to_vec();
+        trial.retain(|one| !one.waits() || one.vm.priority >= class);
+        for one in trial.iter_mut().filter(|one| moves(one) && !is_lower(one)) {
+            one.vm.stage = Stage::Reserved;
+        }
+        let before = late(capacity, &trial).len();
+        trial.retain(|one| !is_lower(one));
+        if before > 0 && late(capacity, &trial).len() < before {
+            order.iter_mut().filter(|one| is_lower(one)).for_each(|one| one.vm.yields = true);
+            return;
+        }
+    }
+}
+
 /// Whether a VM leaves in time anywhere in the order, where everything takes so long.
 pub(crate) fn has_ample_time(tuning: Tuning, left: Duration, whole: Duration) -> bool {
     left > whole * tuning.of(PRESSING)

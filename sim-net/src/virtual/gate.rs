@@ -3,7 +3,7 @@
 //! The gate follows the daemon at once. Its races, and starts by anything but Lifeboat, are the ownership model's.
 
 use lifeboat_protocol::{
-    Instant, Node,
+    Instant, Node, VmId,
     ownership::{Exposed, Facts},
     vm::Vm,
 };
@@ -44,7 +44,8 @@ pub(super) fn hide_incoming(hypervisor: &Hypervisor, list: &mut Vec<Vm>) {
     list.retain(|vm| hypervisor.place(vm.id) != Some(Place::Incoming));
 }
 
-/// The memory of those guests. The driver's figures lack it too, because the node still has it reserved.
-pub(super) fn hidden_memory(hypervisor: &Hypervisor) -> u64 {
-    hypervisor.guests.values().filter(|it| it.place == Place::Incoming).map(Guest::memory).sum()
+/// The memory of each of those guests. The driver's figures lack it too, because the node mostly has it reserved.
+pub(super) fn hidden_memory(hypervisor: &Hypervisor) -> Vec<(VmId, u64)> {
+    let incoming = hypervisor.guests.iter().filter(|(_, it)| it.place == Place::Incoming);
+    incoming.map(|(vm, it)| (*vm, Guest::memory(it))).collect()
 }

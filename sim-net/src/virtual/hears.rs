@@ -72,8 +72,9 @@ impl World {
         if one.daemon.is_none() || !answers {
             return;
         }
-        let hidden = if self.has_gates { super::gate::hidden_memory(&one.hypervisor) } else { 0 };
-        let used = one.hypervisor.memory_used() - hidden;
+        let hidden = self.has_gates.then(|| super::gate::hidden_memory(&one.hypervisor));
+        let hidden = hidden.unwrap_or_default();
+        let used = one.hypervisor.memory_used() - hidden.iter().map(|it| it.1).sum::<u64>();
         let left = |(at, known): (u64, bool)| known.then(|| at.saturating_sub(self.now));
         let own_runtime_ms = one.power_ends.and_then(left).map(|left| left / MILLISECOND);
         let sample = HostSample {
@@ -91,6 +92,7 @@ impl World {
         }
         list.iter_mut().for_each(|vm| vm.disk = self.listed_disk(vm));
         if let Some(node) = &mut self.hosts[host].daemon {
+            node.set_incoming(hidden);
             node.set_boot_order(list.iter().flat_map(|vm| self.restarts.needs(vm.id)));
             node.set_consents(
                 list.iter().filter_map(|vm| Some((vm.id, self.restarts.consent(vm.id)?))),

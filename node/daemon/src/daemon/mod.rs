@@ -308,6 +308,7 @@ impl Daemon {
         match input {
             Input::Vms(ref vms) => {
                 self.standby.note_vms(vms);
+                self.node.set_incoming(self.hypervisor.incoming());
                 self.node.set_consents(self.hypervisor.consents());
                 self.node.set_boot_order(self.hypervisor.boot_order());
             }

@@ -198,6 +198,10 @@ impl Hypervisor for LibvirtHypervisor {
         inventory::vms(&self.inventory).await
     }
 
+    fn incoming(&self) -> Vec<(VmId, u64)> {
+        self.host.listed.incoming()
+    }
+
     async fn recent_vms(&self, max_age: Duration) -> Result<Vec<Vm>, HypervisorError> {
         inventory::recent(&self.inventory, max_age).await
     }

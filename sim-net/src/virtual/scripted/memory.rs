@@ -25,6 +25,27 @@ fn tight_destinations_are_filled_and_never_overfilled() {
 }
 
 #[test]
+fn a_destination_without_its_journal_counts_the_guest_that_it_receives() {
+    let mut world = Cluster::new(&Setup { memory: 1000 * MIB, ..Setup::new(2, 1) });
+    world.add_vm(0, 900 * MIB, 0);
+    world.run(Duration::from_secs(10));
+    world.evacuate(0);
+    until(&mut world, Place::Incoming);
+    // Without its daemon, the source does not learn that its reservation is gone.
+    world.crash(0);
+    world.lose_journal(2);
+    world.start(2);
+    let other = world.add_vm(1, 900 * MIB, 0);
+    world.run(Duration::from_secs(8));
+    assert!(world.node(2).arrivals().get(other).is_none(), "{}", world.describe());
+    assert!(world.node(2).arrivals().reserved() >= 900 * MIB, "{}", world.describe());
+    world.start(0);
+    world.run(Duration::from_secs(90));
+    let safe = world.vms.iter().filter(|vm| world.home(**vm) == Some(2)).count();
+    assert_eq!(safe, 1, "{}", world.describe());
+}
+
+#[test]
 fn what_does_not_fit_stays_and_is_named() {
     let mut world = Cluster::new(&Setup { memory: 1000 * MIB, ..Setup::new(2, 1) });
     for number in 0..4 {

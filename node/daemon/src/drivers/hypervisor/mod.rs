@@ -127,6 +127,11 @@ impl HypervisorDriver {
         self.hypervisor.preflight().is_some()
     }
 
+    /// The memory of each guest that is being received.
+    pub(crate) fn incoming(&self) -> impl Iterator<Item = (VmId, u64)> {
+        self.hypervisor.incoming().into_iter().map(|(vm, memory)| (convert::vm_id(vm), memory))
+    }
+
     /// What the VMs' policies say about restarts.
     pub(crate) fn consents(&self) -> impl Iterator<Item = (VmId, Consent)> {
         let all = self.hypervisor.restarts().map(|it| it.consents()).unwrap_or_default();

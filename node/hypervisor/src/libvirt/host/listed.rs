@@ -23,6 +23,8 @@ struct Tables {
     last_event: u64,
     /// The last full description of each.
     vms: BTreeMap<VmId, Vm>,
+    /// The memory of each guest that is being received.
+    incoming: BTreeMap<VmId, u64>,
     consents: BTreeMap<VmId, Consent>,
     /// The VMs that each boots after.
     after: BTreeMap<VmId, BTreeSet<VmId>>,
@@ -136,6 +138,17 @@ impl Listed {
         tables.is_complete.then(|| tables.domains.keys().copied().collect())
     }
 
+    pub(crate) fn incoming(&self) -> Vec<(VmId, u64)> {
+        self.tables().incoming.iter().map(|(vm, memory)| (*vm, *memory)).collect()
+    }
+
+    pub(crate) fn set_incoming(&self, vm: VmId, memory: Option<u64>) {
+        match memory {
+            Some(memory) => self.tables().incoming.insert(vm, memory),
+            None => self.tables().incoming.remove(&vm),
+        };
+    }
+
     pub(crate) fn consents(&self) -> BTreeMap<VmId, Consent> {
         self.tables().consents.clone()
     }
@@ -210,6 +223,7 @@ impl Listed {
         let present: BTreeSet<&VmId> = versions.keys().collect();
         tables.complaints.retain(|(vm, _)| present.contains(vm));
         tables.vms.retain(|vm, _| present.contains(vm));
+        tables.incoming.retain(|vm, _| present.contains(vm));
         tables.consents.retain(|vm, _| present.contains(vm));
         tables.managers.retain(|vm, _| present.contains(vm));
         tables.manager_names.retain(|vm, _| present.contains(vm));

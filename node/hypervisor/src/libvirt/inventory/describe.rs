@@ -201,6 +201,9 @@ fn bare(inventory: &Inventory, id: VmId, domain: &Domain) -> Result<Option<Vm>, 
     let starts = (state, reason) == (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_STARTING_UP)
         || state == sys::VIR_DOMAIN_SHUTOFF && copy == Some(Copy::Incoming);
     let boots = starts && !has_porter && !part.incoming && domain.is_persistent()?;
+    let is_received = !boots && copy == Some(Copy::Incoming) && state != sys::VIR_DOMAIN_SHUTOFF;
+    let received = is_received.then(|| domain.info()).transpose()?;
+    inventory.host.listed.set_incoming(id, received.map(|it| it.max_mem * 1024));
     if is_left || !boots && matches!(copy, Some(Copy::Incoming | Copy::MovedAway)) {
         return Ok(None);
     }
