@@ -39,11 +39,18 @@ point() { # COMMAND
     times+=("$(latest_point a1 db)") states+=("$(present a1)")
 }
 go_back() { # INDEX
-    lifeboat recover db --replace --at "${times[$1]}" --yes
+    hold b1 define
+    lifeboat recover db --replace --at "${times[$1]}" --yes &
+    await_held b1 define
+    # A write through the monitor ignores the pause in which a merge begins, so QEMU could lose it.
+    hold b1 merge
+    release b1 define
+    wait $!
     expect_only_at b1 db running
     expect_equal "the disks" "$(present b1)" "${states[$1]}"
     change b1 "write -q -P $((20 + ${#replaced[@]})) 9M 2M"
     replaced+=("$(present b1)")
+    release b1 merge
 }
 expect_all_kept() {
     local index digest file files kept
@@ -79,7 +86,15 @@ expect_refusal 'still being copied' lifeboat_at b1 export db --at "${times[2]}"
 echo "== rounds go on meanwhile"
 lifeboat_at b1 protect db --wait
 expect_equal "the new replica" "$(digests a1 "$(replica_file a1 db.qcow2)" "$(replica_file a1 log.raw)")" "${replaced[-1]}"
+
+echo "== the guest cannot write while QEMU maps an overlay for its merge"
+hold b1 merge-begun
+rm "$SHARED/slow"
+await_held b1 merge-begun
+expect_state b1 db paused
+release b1 merge-begun
 expect_all_kept
+eventually expect_state b1 db running
 
 echo "== a point on a whole image that has another disk"
 touch "$SHARED/slow"

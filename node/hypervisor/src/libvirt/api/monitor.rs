@@ -28,22 +28,15 @@ pub(crate) fn close(domain: &Domain, overlay: &Path) -> Result<bool, Failure> {
     Ok(true)
 }
 
-/// Starts to merge `overlay` into `image`, unless that job runs already, and waits until it can be completed.
-pub(crate) fn commit_until_ready(
-    domain: &Domain,
-    overlay: &Path,
-    image: &Path,
-) -> Result<(), Failure> {
-    if is_ready(domain)?.is_none() {
-        let nodes = nodes(domain)?;
-        let node = |file: &Path| {
-            let missing = || Failure::Refused(format!("QEMU has not opened {}", file.display()));
-            nodes_of(&nodes, file).first().copied().ok_or_else(missing)
-        };
-        let commit = json!({ "job-id": JOB, "device": node(overlay)?, "base-node": node(image)? });
-        execute(domain, "block-commit", commit)?;
-    }
-    await_ready(|| is_ready(domain), || bytes_left(domain))
+/// Starts to merge `overlay` into `image`.
+pub(crate) fn commit(domain: &Domain, overlay: &Path, image: &Path) -> Result<(), Failure> {
+    let nodes = nodes(domain)?;
+    let node = |file: &Path| {
+        let missing = || Failure::Refused(format!("QEMU has not opened {}", file.display()));
+        nodes_of(&nodes, file).first().copied().ok_or_else(missing)
+    };
+    let commit = json!({ "job-id": JOB, "device": node(overlay)?, "base-node": node(image)? });
+    execute(domain, "block-commit", commit).map(drop)
 }
 
 /// Ends that job. Unless it fails, the guest then writes to the image.
@@ -138,12 +131,12 @@ pub(crate) fn attach(
     .map(drop)
 }
 
-/// `None` without a job.
-fn is_ready(domain: &Domain) -> Result<Option<bool>, Failure> {
+/// Whether that job can be completed. `None` without a job.
+pub(crate) fn is_ready(domain: &Domain) -> Result<Option<bool>, Failure> {
     Ok(job(domain)?.map(|job| job["status"] == "ready"))
 }
 
-fn bytes_left(domain: &Domain) -> Result<Option<u64>, Failure> {
+pub(crate) fn bytes_left(domain: &Domain) -> Result<Option<u64>, Failure> {
     let left =
         |job: Value| job["total-progress"].as_u64()?.checked_sub(job["current-progress"].as_u64()?);
     Ok(job(domain)?.and_then(left))

@@ -45,6 +45,7 @@ pub(crate) fn run(host: &Host, connection: &Connect) -> Result<Vec<Finding>, Fai
     }
     findings.extend(programs::missing());
     findings.extend(programs::lacking_backups(connection, None));
+    findings.extend(connection.hyp_version().ok().and_then(programs::faulty_mirror));
     let read =
         |name: &str| fs::read_to_string(Path::new("/etc/libvirt").join(name)).unwrap_or_default();
     for file in [

@@ -239,6 +239,8 @@ async fn a_move_arrives_paused_and_runs_once_the_source_is_gone() {
     assert!(lab.source.is_leaving(vm).await.unwrap());
     under_way(&lab.source, vm).await;
     assert_eq!(lab.destination.look(vm).await.unwrap(), Copy::Incoming);
+    assert!(lab.destination.vms().await.unwrap().iter().all(|it| it.id != vm));
+    assert_eq!(lab.destination.incoming(), [(vm, 128 << 20)]);
     assert!(lab.destination.resume(vm).await.is_err(), "what still arrives is not resumed");
     relay.go_on();
     expect(&mut lab.source_events, &HypervisorEvent::GuestPaused(vm)).await;
@@ -247,6 +249,8 @@ async fn a_move_arrives_paused_and_runs_once_the_source_is_gone() {
     eprintln!("source gone {} ms after the pause", paused.elapsed().as_millis());
     lab.take_over(vm).await;
     eprintln!("handed over {} ms after the pause", paused.elapsed().as_millis());
+    assert!(lab.destination.vms().await.unwrap().iter().any(|it| it.id == vm));
+    assert_eq!(lab.destination.incoming(), []);
     assert_eq!(ended(&mut lab.source_events, vm).await, Ok(()));
 }
 

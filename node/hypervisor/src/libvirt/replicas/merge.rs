@@ -31,7 +31,7 @@ use crate::{
             memory_bitmaps,
             overlay::{self, Overlay},
         },
-        durable,
+        durable, hold,
         host::describe,
         needs::{self, rewrite, survey},
     },
@@ -53,7 +53,7 @@ pub(super) fn all(replication: &Replication, vm: VmId, domain: &Domain) -> Resul
             return Err(Failure::Refused(format!("{problem}; {fix}")));
         }
         if domain.is_active()? {
-            commit_until_ready(domain, &overlay)?;
+            commit_until_ready(replication, vm, domain, &overlay)?;
             switch(replication, vm, domain, &overlay, || {
                 Ok(jobs::pivot(domain, &overlay.target)?)
             })?;
@@ -235,7 +235,12 @@ fn merge_unconfirmed(
     let was_open = overlay::is_open(file)?;
     if was_open {
         if !monitor::close(domain, file)? {
-            monitor::commit_until_ready(domain, file, &overlay.image())?;
+            let (is_ready, left) = (|| monitor::is_ready(domain), || monitor::bytes_left(domain));
+            if is_ready()?.is_none() {
+                let commit = || monitor::commit(domain, file, &overlay.image());
+                begin_paused(replication, vm, domain, commit, is_ready, left)?;
+            }
+            monitor::await_ready(is_ready, left)?;
             return switch(replication, vm, domain, overlay, || monitor::complete(domain));
         }
         if overlay::is_open(file)? {
@@ -249,7 +254,37 @@ fn merge_unconfirmed(
     Ok(if was_open { durable::remove(file) } else { overlay::set_aside(file) }?)
 }
 
-fn commit_until_ready(domain: &Domain, overlay: &Overlay) -> Result<(), Failure> {
+/// Starts a commit job, and keeps the guest paused until QEMU has mapped the overlay. From 8.1 on, QEMU loses a write
+/// to a part that it has just mapped as empty (<https://gitlab.com/qemu-project/qemu/-/issues/3273>). A running guest's
+/// QEMU may be older than the installed one, so this does not go by the version.
+fn begin_paused(
+    replication: &Replication,
+    vm: VmId,
+    domain: &Domain,
+    commit: impl FnOnce() -> Result<(), Failure>,
+    is_ready: impl Fn() -> Result<Option<bool>, Failure>,
+    bytes_left: impl Fn() -> Result<Option<u64>, Failure>,
+) -> Result<(), Failure> {
+    // libvirt gives one byte for a job that has no size yet.
+    let has_mapped = || match is_ready()? {
+        Some(false) => Ok(Some(bytes_left()? > Some(1))),
+        other => Ok(other),
+    };
+    hold::at("merge");
+    let begun = pause::begin(&replication.host, vm, domain, None).and_then(|()| {
+        commit()?;
+        hold::at("merge-begun");
+        monitor::await_ready(has_mapped, || Ok(None))
+    });
+    pause::end(replication, vm, Some(domain)).and(begun)
+}
+
+fn commit_until_ready(
+    replication: &Replication,
+    vm: VmId,
+    domain: &Domain,
+    overlay: &Overlay,
+) -> Result<(), Failure> {
     let target = overlay.target.as_str();
     // `None` without a job.
     let is_ready = || -> Result<Option<bool>, Failure> {
@@ -265,15 +300,17 @@ fn commit_until_ready(domain: &Domain, overlay: &Overlay) -> Result<(), Failure>
             job => Ok(job.map(|job| job.attribute("ready") == Some("yes"))),
         }
     };
+    let bytes_left = || Ok(jobs::block_job_left(domain, target)?);
     if is_ready()?.is_none() {
         if let Some(image) = file_below(&domain.xml_desc(0)?, overlay)? {
             apparmor::allow_commit(&apparmor::rules_of(&domain.uuid_string()?), &image)?;
         }
-        jobs::commit_top(domain, target)?;
-    } else if jobs::block_job_left(domain, target)?.is_none() {
+        let commit = || Ok(jobs::commit_top(domain, target)?);
+        begin_paused(replication, vm, domain, commit, is_ready, bytes_left)?;
+    } else if bytes_left()?.is_none() {
         return Err(Failure::Refused("libvirt has lost a block job in a crash, and starts no other; migrate the VM, or run `virsh managedsave` and `virsh start`".into()));
     }
-    monitor::await_ready(is_ready, || Ok(jobs::block_job_left(domain, target)?))
+    monitor::await_ready(is_ready, bytes_left)
 }
 
 /// `None` for a network disk.

@@ -1,4 +1,4 @@
-//! The short pause in which a guest leaves an overlay, or gets a recovery point together with its group.
+//! The short pause in which a merge begins, or a guest leaves an overlay or gets a recovery point together with its group.
 //!
 //! It is recorded first, so a restarted daemon ends it. To the rest of Lifeboat the guest is running throughout.
 //! Otherwise a migration would take the pause for the operator's, and leave the guest paused.
