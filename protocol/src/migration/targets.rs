@@ -79,9 +79,16 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
 
     /// Whether a host has the memory for a VM and has not refused it.
     pub(crate) fn takes(&self, now: Instant, target: &Target, vm: &Vm) -> bool {
-        memory_needed(vm) <= target.free
-            && !self.has_refused(now, vm, target.node)
-            && self.allows(now, vm, target.node)
+        self.accepts(now, target, vm) && self.allows(now, vm, target.node)
+    }
+
+    /// The same, or it will once a restore has stopped waiting for the VM's home.
+    pub(crate) fn takes_soon(&self, now: Instant, target: &Target, vm: &Vm) -> bool {
+        self.accepts(now, target, vm) && self.requests.allows(now, vm, target.node, |_| false)
+    }
+
+    fn accepts(&self, now: Instant, target: &Target, vm: &Vm) -> bool {
+        memory_needed(vm) <= target.free && !self.has_refused(now, vm, target.node)
     }
 
     /// Whether a VM of this host may go to a host now.

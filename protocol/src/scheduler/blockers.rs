@@ -63,7 +63,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
             && (self.is_leaving(vm.id)
                 || self.host.fault().is_none()
                     && self.pending_retry(now, vm.id).is_none()
-                    && (targets.iter().any(|target| self.migration.takes(now, target, vm))
+                    && (targets.iter().any(|target| self.migration.takes_soon(now, target, vm))
                         || self.state.placement.of(vm.id).is_some()))
     }
 
@@ -93,7 +93,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
             );
         }
         let targets = self.migration.targets(now, &sites);
-        let finds_room = targets.iter().any(|target| self.migration.takes(now, target, vm));
+        let finds_room = targets.iter().any(|target| self.migration.takes_soon(now, target, vm));
         if !finds_room && self.state.placement.of(vm.id).is_none() {
             reasons.extend(self.refusals(now, &sites, vm));
         }

@@ -119,6 +119,9 @@ fn a_restore_waits_for_hosts_that_return_one_by_one() {
         lifeboat(world, "b1", "restore --yes --detach", 0)?;
         // Longer than a restore waits for a home that is lost beside hosts that were never off.
         tokio::time::sleep(Duration::from_secs(10)).await;
+        let listed = world.lifeboat("b1", &["vms", "--host", "b1", "--json"])?.text;
+        let is_waiting = listed.contains("\"queued\"") && listed.contains("\"reasons\": []");
+        ensure!(is_waiting, "it is not blocked, since a2 will take it: {listed}");
         world.cluster_mut().start_node("a1")?;
         lifeboat(world, "b1", "report --follow", 0)?;
         ensure!(hosts(world).await? == ["a1"], "{:?}", hosts(world).await?);
