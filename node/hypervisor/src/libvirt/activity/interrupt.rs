@@ -13,7 +13,7 @@ pub(crate) struct Interrupt(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    reason: Option<&'static str>,
+    reason: Option<String>,
     sockets: Vec<OwnedFd>,
 }
 
@@ -24,8 +24,8 @@ impl Interrupt {
         self.check().inspect_err(|_| self.close_sockets())
     }
 
-    pub(crate) fn trigger(&self, reason: &'static str) {
-        self.state().reason.get_or_insert(reason);
+    pub(crate) fn trigger(&self, reason: &str) {
+        self.state().reason.get_or_insert_with(|| reason.into());
         self.close_sockets();
     }
 
@@ -37,7 +37,7 @@ impl Interrupt {
     }
 
     pub(crate) fn check(&self) -> io::Result<()> {
-        self.state().reason.map_or(Ok(()), |reason| Err(io::Error::other(reason)))
+        self.state().reason.clone().map_or(Ok(()), |reason| Err(io::Error::other(reason)))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

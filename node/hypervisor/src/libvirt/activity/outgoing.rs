@@ -242,7 +242,7 @@ impl Transfer {
         lock(&self.state).delivered.clone()
     }
 
-    pub(crate) fn cancel(&self, reason: &'static str) {
+    pub(crate) fn cancel(&self, reason: &str) {
         self.interrupt.trigger(reason);
     }
 

@@ -17,6 +17,11 @@ pub(crate) enum Failure {
     Gone,
     #[error("{0} changed while the VM's files were being copied")]
     Changed(String),
+    /// Names the disk's target.
+    #[error("disk {0} was attached, detached or switched to other images meanwhile")]
+    DiskChanged(String),
+    #[error("{0} changed meanwhile, so some of the guest's writes may not have been tracked")]
+    Untracked(String),
     #[error("{}", Vec::from_iter(.0.iter().map(Finding::to_string)).join(". "))]
     Blocked(Vec<Finding>),
     /// A reason on which no caller acts.

@@ -49,6 +49,11 @@ fn channels(
         .collect()
 }
 
+/// A further socket of a migration, beside the carrier's for libvirt. `run_dir` leaves room for a name of four bytes.
+pub(crate) fn beside(libvirt: &Path, vm: VmId, name: &str) -> PathBuf {
+    libvirt.with_file_name(format!("{vm}-{name}"))
+}
+
 /// With modular daemons the traditional socket exists only if the optional virtproxyd runs. libvirt's own clients
 /// prefer virtqemud's in the same way.
 pub(crate) fn daemon_socket(configured: &Path) -> PathBuf {

@@ -1,27 +1,32 @@
 //! The migration call: what it is given, and the thread that waits for it.
 
 use std::{
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Weak, atomic::Ordering::Relaxed},
     thread,
+    time::Duration,
 };
 
 use tokio::sync::oneshot;
 use virt::{domain::Domain, sys};
 
-use super::{Migrations, stale_mirrors};
+use super::{Migrations, barrier::Barrier, planned_disks::PlannedDisks, stale_mirrors};
 use crate::{
     Direct, MigrationOrder, VmId,
-    libvirt::api::{
-        calls,
-        domain::may_throttle,
-        link,
-        raw::{
-            self,
-            Parameter::{Integer, Text, Unsigned},
+    libvirt::{
+        api::{
+            calls,
+            domain::{may_throttle, outgoing_job},
+            failure::Failure,
+            link,
+            raw::{
+                self,
+                Parameter::{Integer, Text, Unsigned},
+            },
+            sockets::{self, DISKS, LIBVIRT, MEMORY},
+            switchover::{self, Terms},
         },
-        sockets::{DISKS, LIBVIRT, MEMORY},
-        switchover::{self, Terms},
+        hold,
     },
 };
 
@@ -44,6 +49,9 @@ const FEWEST_CONNECTIONS: u64 = 4;
 /// The carrier takes 64 for a migration, which must include its disks.
 const MOST_CONNECTIONS: u64 = 32;
 
+/// How often libvirt is asked whether it has locked the VM.
+const LOCK_POLL: Duration = Duration::from_millis(5);
+
 fn parallel_connections(capacity: u64) -> i32 {
     capacity.div_ceil(BYTES_PER_SEC_PER_CONNECTION).clamp(FEWEST_CONNECTIONS, MOST_CONNECTIONS)
         as i32
@@ -62,6 +70,8 @@ pub(super) struct Offer {
 /// What the two drivers have agreed about a guest's storage.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct StoragePlan {
+    /// The disks for which all of this holds. `None` if the drivers have agreed on nothing.
+    pub(super) planned: Option<PlannedDisks>,
     /// The targets of the disks to mirror. Their images exist at the destination.
     pub(super) mirrored: Vec<String>,
     /// Those of them whose zeros are sent as holes. Their images are new and empty.
@@ -79,10 +89,17 @@ pub(super) struct StoragePlan {
     pub(super) persistent_xml: Option<String>,
 }
 
+/// How libvirt reaches the destination's libvirt.
+#[derive(Debug, PartialEq, Eq)]
+enum Destination {
+    Socket(PathBuf),
+    Direct { uri: String },
+}
+
 /// What `virDomainMigrateToURI3` is called with.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Call {
-    destination: String,
+    destination: Destination,
     memory: Option<String>,
     disks: Option<String>,
     /// MiB per second.
@@ -117,7 +134,7 @@ impl Call {
         }
         if let Some(Direct { host, rate }) = &order.direct {
             return Ok(Self {
-                destination: format!("qemu+tcp://{host}/system"),
+                destination: Destination::Direct { uri: format!("qemu+tcp://{host}/system") },
                 // Else libvirt asks the destination for its name, which may lead nowhere from here.
                 memory: Some(format!("tcp://{host}")),
                 disks: None,
@@ -130,13 +147,13 @@ impl Call {
         let path = |name: &str| {
             let channel = order.channels.iter().find(|channel| channel.name == name);
             channel
-                .map(|channel| channel.path.display().to_string())
+                .map(|channel| &channel.path)
                 .ok_or_else(|| format!("the request has no channel for {name}"))
         };
-        let disks = if order.copy_storage { Some(unix(&path(DISKS)?)) } else { None };
+        let disks = if order.copy_storage { Some(unix(path(DISKS)?)) } else { None };
         Ok(Self {
-            destination: format!("qemu+unix:///system?socket={}", path(LIBVIRT)?),
-            memory: Some(unix(&path(MEMORY)?)),
+            destination: Destination::Socket(path(LIBVIRT)?.clone()),
+            memory: Some(unix(path(MEMORY)?)),
             disks,
             bandwidth: if order.post_copy { BEFORE_POST_COPY } else { UNLIMITED },
             flags,
@@ -171,7 +188,7 @@ impl Call {
             }
         }
         if let Some(gate) = &storage.gate {
-            self.destination = format!("qemu+unix:///system?socket={}", gate.display());
+            self.destination = Destination::Socket(gate.clone());
         }
         if storage.sharing_proven || storage.gate.is_some() {
             self.flags |= sys::VIR_MIGRATE_UNSAFE;
@@ -211,8 +228,8 @@ impl Call {
         {
             self.flags &= !sys::VIR_MIGRATE_AUTO_CONVERGE;
         }
-        let result = match self.migrate(&domain, offer.terms) {
-            Err(error)
+        let result = match self.migrate_as_planned(&domain, vm, offer.terms) {
+            Err(Failure::Libvirt(error))
                 if offer.terms.bandwidth.is_some()
                     && switchover::may_be_unknown(&domain, &error) =>
             {
@@ -225,25 +242,83 @@ impl Call {
                     return Err("the migration was aborted".into());
                 }
                 drop(driver);
-                self.migrate(&domain, offer.otherwise).inspect_err(|again| {
+                self.migrate_as_planned(&domain, vm, offer.otherwise).inspect_err(|again| {
                     // Then something else was refused.
-                    if let Some(driver) = offer.driver.upgrade().filter(|_| again.code() == code) {
+                    let is_same = matches!(again, Failure::Libvirt(it) if it.code() == code);
+                    if let Some(driver) = offer.driver.upgrade().filter(|_| is_same) {
                         driver.bandwidth_refused.store(false, Relaxed);
                     }
                 })
             }
             result => result,
         };
-        let disks = &self.storage.mirrored;
-        if result.as_ref().is_err_and(|it| stale_mirrors::are_likely(&domain, disks, it.message()))
+        let (disks, result) = (&self.storage.mirrored, result.map_err(|it| it.to_string()));
+        if result.as_ref().is_err_and(|it| stale_mirrors::are_likely(&domain, disks, it))
             && let Err(failure) = stale_mirrors::remove(&domain, disks)
         {
             tracing::warn!(%vm, %failure, "the mirror of an earlier migration was not removed");
         }
-        result.map_err(text)
+        result
     }
 
-    fn migrate(&self, domain: &Domain, terms: Terms) -> Result<(), virt::error::Error> {
+    /// Migrates the guest, unless it has other disks than planned when libvirt has locked it.
+    fn migrate_as_planned(&self, domain: &Domain, vm: VmId, terms: Terms) -> Result<(), Failure> {
+        hold::at("migrate");
+        match &self.destination {
+            Destination::Socket(socket) => {
+                let barrier = Barrier::at(sockets::beside(socket, vm, "wait"));
+                let uri = format!("qemu+unix:///system?socket={}", barrier.socket().display());
+                let closed = barrier.close()?;
+                self.migrate_beside_check(domain, &uri, terms, |checked| {
+                    checked.and_then(|()| Ok(closed.open(socket)?))
+                })
+            }
+            // Nothing can hold this connection back.
+            Destination::Direct { uri } => {
+                self.migrate_beside_check(domain, uri, terms, |checked| {
+                    checked.inspect_err(|_| drop(raw::abort_job(domain)))
+                })
+            }
+        }
+    }
+
+    /// `act` gets the result of the check, and lets the migration go on or fail. Without a job, it is only dropped.
+    fn migrate_beside_check(
+        &self,
+        domain: &Domain,
+        uri: &str,
+        terms: Terms,
+        act: impl FnOnce(Result<(), Failure>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        thread::scope(|scope| {
+            let thread = thread::Builder::new().name("libvirt-migrate".into());
+            let call = thread.spawn_scoped(scope, || self.migrate(domain, uri, terms))?;
+            let checked = self.check_under_lock(domain, || call.is_finished());
+            let checked = checked.transpose().map_or(Ok(()), act);
+            let called = call.join().expect("the migration call does not panic");
+            // libvirt knows only that it could not connect.
+            called.or_else(|error| checked.and(Err(error.into())))
+        })
+    }
+
+    /// `None` if the call ends before libvirt shows its job, and so its lock.
+    fn check_under_lock(
+        &self,
+        domain: &Domain,
+        has_ended: impl Fn() -> bool,
+    ) -> Result<Option<()>, Failure> {
+        while outgoing_job(domain)?.is_none() {
+            if has_ended() {
+                return Ok(None);
+            }
+            thread::sleep(LOCK_POLL);
+        }
+        hold::at("locked");
+        let live = domain.xml_desc(0)?;
+        self.storage.planned.iter().try_for_each(|it| it.check(&live)).map(Some)
+    }
+
+    fn migrate(&self, domain: &Domain, uri: &str, terms: Terms) -> Result<(), virt::error::Error> {
         let slows = self.flags & sys::VIR_MIGRATE_AUTO_CONVERGE != 0;
         let slowdown = |per_cent| slows.then_some(Integer(per_cent));
         let mut parameters = vec![
@@ -263,12 +338,12 @@ impl Call {
         ] {
             parameters.extend(disks.iter().map(|disk| (name, Some(Text(disk)))));
         }
-        raw::migrate(domain, &self.destination, &parameters, self.flags)
+        raw::migrate(domain, uri, &parameters, self.flags)
     }
 }
 
-fn unix(path: &str) -> String {
-    format!("unix://{path}")
+fn unix(path: &Path) -> String {
+    format!("unix://{}", path.display())
 }
 
 #[cfg(test)]
@@ -298,7 +373,7 @@ pub(crate) mod tests {
         assert_eq!(
             Call::new(&order(true)),
             Ok(Call {
-                destination: format!("qemu+unix:///system?socket={name}-drv"),
+                destination: Destination::Socket(format!("{name}-drv").into()),
                 memory: Some(format!("unix://{name}-q")),
                 disks: Some(format!("unix://{name}-n")),
                 bandwidth: UNLIMITED,
@@ -334,7 +409,8 @@ pub(crate) mod tests {
         for (rate, expect) in [(1, 1), (1024 * 1024, 1), (25_000_000, 23)] {
             let direct = Some(Direct { host: "[fd00::1]".to_owned(), rate });
             let call = Call::new(&MigrationOrder { direct, ..order(false) }).unwrap();
-            assert_eq!(call.destination, "qemu+tcp://[fd00::1]/system");
+            let uri = "qemu+tcp://[fd00::1]/system".into();
+            assert_eq!(call.destination, Destination::Direct { uri });
             assert_eq!((call.bandwidth, call.memory), (expect, Some("tcp://[fd00::1]".to_owned())));
         }
     }

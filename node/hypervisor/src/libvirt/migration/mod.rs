@@ -1,12 +1,14 @@
 //! Moves VMs in and out, and follows libvirt's events about them.
 
 mod arrivals;
+mod barrier;
 mod boot;
 pub(super) mod call;
 pub(super) mod conclude;
 mod offline;
 mod operations;
 mod owner_pause;
+mod planned_disks;
 mod power;
 mod receive;
 mod securing;

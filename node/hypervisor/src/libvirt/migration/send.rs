@@ -1,7 +1,7 @@
 //! The source's side of a transfer. Never writes to a VM's files.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::Arc,
     thread,
@@ -11,7 +11,7 @@ use std::{
 use tokio::sync::oneshot;
 use virt::{connect::Connect, domain::Domain, sys};
 
-use super::{Migrations, call::StoragePlan, power};
+use super::{Migrations, call::StoragePlan, planned_disks::PlannedDisks, power};
 use crate::{
     MigrationOrder, VmId,
     files::{at, channel::FileChannel, sharing::Probes, store},
@@ -110,6 +110,8 @@ fn exchange<'a>(
     if let Err(failure) = power::wake(&domain) {
         tracing::warn!(%vm, %failure, "cannot wake the guest, so its disks are copied in full");
     }
+    // The manifest's copy has files in place of volumes that leave their site.
+    let first_definition = domain.xml_desc(0)?;
     let mut manifest = Manifest {
         copy_storage: order.copy_storage,
         ..describe::manifest(&migrations.host, &domain, vm)?
@@ -221,6 +223,8 @@ fn exchange<'a>(
     durable::detach_snapshots(&domain)?;
     let mut plan =
         sent.plan(&domain, definition.as_deref(), transfer.synchronous, mirrors_holes, &mirrored)?;
+    let overlays = sent.overlays(&mirrored);
+    plan.planned = Some(PlannedDisks { definition: first_definition, overlays });
     // libvirt mirrors no disk with a replica then, so none with a bitmap.
     let keeps_bitmaps = guest.is_some() && sent.handover.is_some();
     if !plan.mirrored.is_empty()
@@ -262,6 +266,17 @@ impl Sent {
     fn has_replica(&self, item: &Item) -> bool {
         self.synchronized.contains(&item.name)
             || self.assessment.files.iter().any(|file| file.replica && file.source == item.name)
+    }
+
+    /// The temporary overlays that the guest writes to, by their disks' targets.
+    fn overlays(&self, in_batches: &[String]) -> BTreeMap<String, PathBuf> {
+        let copied = self.with(Disposition::Copy).map(|(item, _)| item);
+        copied
+            .filter(|it| {
+                it.needs_mirror() && self.has_replica(it) && !in_batches.contains(&it.name)
+            })
+            .filter_map(|it| Some((it.target.clone()?, overlay::path(it.path()))))
+            .collect()
     }
 
     /// Fails if the VM, or a file that was copied as it lay, has changed since.
@@ -410,6 +425,7 @@ impl Sent {
             mirrors_holes && (local.is_sparse_raw() || local.header.is_some())
         });
         Ok(StoragePlan {
+            planned: None,
             thin: thin.filter_map(|(item, _)| item.target.clone()).collect(),
             mirrored: mirrored().filter_map(|(item, _)| item.target.clone()).collect(),
             top_only,

@@ -17,8 +17,9 @@ use std::{
 };
 
 use crate::{
+    VmId,
     files::{at, removal},
-    libvirt::{activity::interrupt::Interrupt, confine::rpc},
+    libvirt::{activity::interrupt::Interrupt, api::sockets, confine::rpc},
 };
 
 pub(super) struct Gate {
@@ -39,8 +40,8 @@ impl Held {
 
 impl Gate {
     /// `destination` is the carrier's socket for libvirt.
-    pub(super) fn open(destination: &Path) -> io::Result<Self> {
-        let socket = destination.with_extension("g");
+    pub(super) fn open(destination: &Path, vm: VmId) -> io::Result<Self> {
+        let socket = sockets::beside(destination, vm, "gate");
         removal::remove_all([&socket])?;
         let listener = UnixListener::bind(&socket).map_err(at(&socket))?;
         std::fs::set_permissions(&socket, PermissionsExt::from_mode(0o600))?;
@@ -108,7 +109,7 @@ mod tests {
     fn a_successful_finish_reaches_the_destination_only_once_it_is_let_pass() {
         let directory = tempfile::tempdir().unwrap();
         let carrier = UnixListener::bind(directory.path().join("drv")).unwrap();
-        let gate = Gate::open(&directory.path().join("drv")).unwrap();
+        let gate = Gate::open(&directory.path().join("drv"), VmId([1; 16])).unwrap();
         for passes in [true, false] {
             let mut libvirt = UnixStream::connect(gate.socket()).unwrap();
             let (destination, _) = carrier.accept().unwrap();

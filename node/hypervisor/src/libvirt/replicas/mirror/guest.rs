@@ -7,7 +7,10 @@ use lifeboat_replica::live::{BLOCK_BYTES, Layer};
 use serde_json::{Value, json};
 use virt::domain::Domain;
 
-use super::super::{backup, interim};
+use super::{
+    super::{backup, interim},
+    proof::{Tracked, Writers},
+};
 use crate::{
     VmId,
     files::{
@@ -19,7 +22,7 @@ use crate::{
         api::{
             client::OpenQuestion,
             failure::Failure,
-            monitor::{self, execute, items},
+            monitor::{self, execute},
         },
         disks::{
             memory_bitmaps::{self, Nodes},
@@ -43,11 +46,15 @@ pub(crate) struct Guest {
     socket: PathBuf,
     /// By the name of their item.
     disks: BTreeMap<String, Disk>,
+    /// As they were before the first bitmap began.
+    writers: Writers,
     /// Keeps the upkeep from cleaning up meanwhile.
     _question: OpenQuestion,
 }
 
 struct Disk {
+    /// What messages call it.
+    label: String,
     node: Value,
     size: u64,
     /// The file system for its changes.
@@ -65,6 +72,7 @@ impl Guest {
             domain: domain.clone(),
             socket,
             disks: BTreeMap::new(),
+            writers: writers(domain)?,
             _question: question,
         };
         this.note(host, manifest)?;
@@ -90,7 +98,9 @@ impl Guest {
             execute(&self.domain, "block-dirty-bitmap-add", bitmap)?;
         }
         let size = item.virtual_size().unwrap_or(0).next_multiple_of(512);
-        self.disks.insert(item.name.clone(), Disk { node, size, beside: backup::scratch(item) });
+        let label = format!("disk {}", item.target.as_ref().unwrap_or(&item.name));
+        let disk = Disk { label, node, size, beside: backup::scratch(item) };
+        self.disks.insert(item.name.clone(), disk);
         Ok(())
     }
 
@@ -133,20 +143,23 @@ impl Guest {
         self.disks.values().map(layer).collect()
     }
 
+    /// Whether all that the guest has written has been read. Fails if it could write where no bitmap sees that.
+    pub(super) fn is_read(&self) -> Result<bool, Failure> {
+        let unread = self.unread_bytes()?;
+        if writers(&self.domain)? != self.writers {
+            return Err(Failure::Untracked("its writable disks".into()));
+        }
+        Ok(unread.iter().all(|it| *it == 0))
+    }
+
     /// For each disk, the bytes that are still to be read.
-    pub(super) fn unread_bytes(&self) -> Result<Vec<u64>, Failure> {
+    fn unread_bytes(&self) -> Result<Vec<u64>, Failure> {
         let nodes = monitor::nodes(&self.domain)?;
-        let count = |(name, disk): (&String, &Disk)| {
-            let node = items(&nodes).find(|it| it["node-name"] == disk.node);
-            let node = node.filter(|it| it["image"]["virtual-size"] == disk.size);
-            let of = |bitmap: &str| {
-                items(&node?["dirty-bitmaps"]).find(|it| it["name"] == bitmap)?["count"].as_u64()
-            };
-            let (written, reading) =
-                of(WRITTEN).zip(of(READING)).ok_or_else(|| Failure::Changed(name.clone()))?;
-            Ok(written + reading)
+        let count = |Disk { label, node, size, .. }: &Disk| {
+            let tracked = Tracked { node, size: *size, written: WRITTEN, reading: READING };
+            tracked.unread_bytes(&nodes).ok_or_else(|| Failure::Untracked(label.clone()))
         };
-        self.disks.iter().map(count).collect()
+        self.disks.values().map(count).collect()
     }
 
     /// Adds what the guest has written to the layers.
@@ -172,6 +185,10 @@ impl Guest {
     pub(super) fn is_running(&self) -> Result<bool, Failure> {
         Ok(execute(&self.domain, "query-status", json!({}))?["running"] != false)
     }
+}
+
+fn writers(domain: &Domain) -> Result<Writers, Failure> {
+    execute(domain, "query-block", json!({})).map(|it| Writers::of(&it))
 }
 
 impl Drop for Guest {

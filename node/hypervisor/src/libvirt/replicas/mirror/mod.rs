@@ -3,13 +3,15 @@
 //! libvirt's mirror copies either a whole disk or an overlay. So the destination is first brought up to date by other
 //! means, and a dirty bitmap then tells what to send, batch after batch. To libvirt, these disks look like shared storage.
 //!
-//! Invariant: the destination's libvirt finishes the migration only after the last batch is durable there. The
-//! [gate](gate) ensures that, and the migration fails without the source's daemon.
+//! Invariant: the destination's libvirt finishes the migration only after the last batch is durable there, and QEMU
+//! has [shown](proof) that the bitmaps have seen every write. The [gate](gate) ensures that, and the migration fails
+//! without the source's daemon.
 //!
 //! This file is the destination's end.
 
 mod gate;
 mod guest;
+mod proof;
 mod source;
 
 use std::{

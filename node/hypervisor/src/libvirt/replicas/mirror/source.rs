@@ -10,7 +10,7 @@ use lifeboat_replica::live::{Brake, Layer};
 use super::{
     super::interim::{self, Piece},
     Batch, Guest, Kind,
-    gate::Gate,
+    gate::{Gate, Held},
 };
 use crate::{
     files::{channel::FileChannel, copy::Step, scratch::ScratchFile},
@@ -35,6 +35,8 @@ pub(crate) struct Mirror<'a> {
     transfer: &'a Transfer,
     guest: Guest,
     gate: Gate,
+    /// libvirt's call that finishes the migration, while the last batch is being sent.
+    held: Option<Held>,
     /// What has been read and not sent.
     layers: Vec<Layer<ScratchFile>>,
     brake: Brake,
@@ -57,7 +59,8 @@ impl<'a> Mirror<'a> {
         let mut this = Self {
             host,
             transfer,
-            gate: Gate::open(libvirt)?,
+            gate: Gate::open(libvirt, guest.vm)?,
+            held: None,
             layers: guest.layers()?,
             brake: Brake::new(max_downtime),
             throttles: Throttles::of(&guest.domain)?,
@@ -66,6 +69,7 @@ impl<'a> Mirror<'a> {
             has_company: false,
             guest,
         };
+        hold::at("catch-up");
         while !this.send_batch(channel)? {}
         Ok(this)
     }
@@ -83,8 +87,10 @@ impl<'a> Mirror<'a> {
             && self.lasts()
         {
             tracing::warn!(vm = %self.guest.vm, %failure, "cannot mirror the guest's disks");
-            self.transfer.cancel("the guest's writes could not be sent; see the log of its host");
+            self.transfer.cancel(&format!("the guest's writes could not be sent: {failure}"));
         }
+        // libvirt fails now, and the reason above takes the place of its own.
+        self.held = None;
         if self.transfer.check().is_err()
             && outgoing_job(&self.guest.domain).is_ok_and(|it| it.is_some())
         {
@@ -99,36 +105,32 @@ impl<'a> Mirror<'a> {
     }
 
     fn follow(&mut self, channel: &FileChannel) -> Result<(), Failure> {
-        let held = loop {
+        loop {
             self.transfer.check()?;
-            if let Some(held) = self.gate.wait(GAP) {
-                break held;
+            self.held = self.gate.wait(GAP);
+            if self.held.is_some() {
+                break;
             }
             if !self.lasts() {
                 return Ok(());
             }
-            if !self.is_read()? || self.instant_at.elapsed() >= CONFIRMED_EVERY {
+            if !self.guest.is_read()? || self.instant_at.elapsed() >= CONFIRMED_EVERY {
                 self.send_batch(channel)?;
             }
-        };
+        }
         hold::at("last-batch");
         let is_running = self.guest.is_running()?;
         self.read()?;
-        if is_running || !self.is_read()? {
+        if is_running || !self.guest.is_read()? {
             return Err(Failure::Refused("the guest has not stopped for its switchover".into()));
         }
         self.send(channel, Kind::Last)?;
-        held.pass();
+        self.held.take().into_iter().for_each(Held::pass);
         // The clean-up would delay the end of the guest's QEMU, and so its resumption.
         while self.lasts() && self.transfer.check().is_ok() {
             drop(self.gate.wait(GAP));
         }
         Ok(())
-    }
-
-    /// Whether nothing has been written since the last read began.
-    fn is_read(&self) -> Result<bool, Failure> {
-        Ok(self.guest.unread_bytes()?.iter().all(|it| *it == 0))
     }
 
     fn read(&mut self) -> Result<(), Failure> {
@@ -144,16 +146,16 @@ impl<'a> Mirror<'a> {
         let longest = self.max_downtime.min(interim::LONGEST_HOLD);
         let terms = self.host.records.protections.get(self.guest.vm).and_then(|it| it.terms);
         let is_due = terms.is_some_and(|it| self.instant_at.elapsed().as_secs() >= it.every_s);
-        let is_instant = self.is_read()?;
+        let is_instant = self.guest.is_read()?;
         if is_instant || !is_due || began.elapsed() > longest / 2 {
             return Ok(is_instant);
         }
         self.instant_at = Instant::now();
         let read = self.throttles.hold(&domain).and_then(|()| {
-            while self.instant_at.elapsed() < longest / 2 && !self.is_read()? {
+            while self.instant_at.elapsed() < longest / 2 && !self.guest.is_read()? {
                 self.read()?;
             }
-            self.is_read()
+            self.guest.is_read()
         });
         self.throttles.release(&domain).and(read)
     }
