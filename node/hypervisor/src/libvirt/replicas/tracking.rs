@@ -7,6 +7,7 @@
 use std::{
     collections::BTreeSet,
     io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
@@ -145,7 +146,7 @@ pub fn remove_bitmaps(state_dir: &Path, definition: &str, is_starting: bool) -> 
         .iter()
         .filter(|it| it.layers.first().is_some_and(|top| top.format.as_deref() == Some("qcow2")));
     images.extend(qcow2.filter_map(|it| it.written_path()).map(Path::to_owned));
-    images.retain(|path| is_starting || !may_be_shared(path));
+    images.retain(|path| (is_starting || !may_be_shared(path)) && !may_be_a_point(path));
     let mut results = Vec::from_iter(images.iter().map(|path| bitmaps::strip(path).map(drop)));
     results.push(if is_starting {
         cold_start::restore(&directory, &record, &carried)
@@ -272,6 +273,12 @@ fn awaits_start(host: &Host, record: &Protection) -> bool {
 fn has_snapshot<'a>(mut images: impl Iterator<Item = &'a Path>) -> bool {
     let header = |path| Qcow2::read(&access::open(path).ok()?).ok()?;
     images.any(|path| header(path).is_some_and(|header| header.snapshots > 0))
+}
+
+/// Whether an image below a temporary overlay has another name. Any write would void the recovery points that use it, so
+/// its bitmaps stay until the merge.
+fn may_be_a_point(image: &Path) -> bool {
+    overlay::path(image).exists() && image.metadata().is_ok_and(|it| it.nlink() > 1)
 }
 
 /// Whether a VM that has left may be using the image on another host, where no lock need show that.
