@@ -12,7 +12,7 @@ from .project import Project
 from .schedule import Invalid
 from .step import Kind, Step
 
-PREVIOUS_RELEASE = "224fcb66"
+PREVIOUS_RELEASE = "552b6ca3"
 LAB_PARTS = 4
 CASE_PARTS = {"power-cut-sweep": "KINDS", "random-lives": "SEED", "platform-journey": "PAIRS"}
 """The cases that take too long for one step. Each word of this variable's default is a step of its own."""

@@ -32,13 +32,25 @@ pub fn check<T: Format>(name: &str) -> Vec<T> {
 ///
 /// # Panics
 ///
-/// Unless there is one, and each still has all its values when it is written again. Those of `224fcb66` must too.
+/// Unless there is one, and each still has all its values when it is written again. Also calls [`check_recent`].
 pub fn check_kind<T: Format>() -> Vec<T> {
-    check_recording::<T>("stores-224fcb66");
+    check_recent::<T>();
     let records = check_recording("stores-11e0f5e7");
     // That release writes `recoveries` only in a cluster with an earlier one.
     assert!(!records.is_empty() || T::KIND == "recoveries", "no {} was recorded", T::KIND);
     records
+}
+
+/// Checks the records of this kind that releases `224fcb66` and `552b6ca3` wrote.
+///
+/// # Panics
+///
+/// Unless the latter wrote one, and each still has all its values when it is written again.
+pub fn check_recent<T: Format>() {
+    check_recording::<T>("stores-224fcb66");
+    let records = check_recording::<T>("stores-552b6ca3");
+    // That release only reads `recoveries`.
+    assert!(!records.is_empty() || T::KIND == "recoveries", "552b6ca3 has no {}", T::KIND);
 }
 
 /// Checks a fixture with fields that `deba3da` never wrote. Also calls [`check_kind`].
@@ -51,13 +63,13 @@ pub fn check_optional<T: Format>() {
     check_unreleased::<T>();
 }
 
-/// Checks the fixture of a format that `11e0f5e7` did not write, and the records of it that `224fcb66` wrote.
+/// Checks the fixture of a format that `11e0f5e7` did not write. Also calls [`check_recent`].
 ///
 /// # Panics
 ///
 /// Unless it opens whole.
 pub fn check_unreleased<T: Format>() {
-    check_recording::<T>("stores-224fcb66");
+    check_recent::<T>();
     let name = format!("stores-v{}/optional/{}.json", T::VERSION, T::KIND);
     let stored = fs::read(fixtures().join(name)).unwrap();
     assert_eq!(json(&encode(&decode::<T>(&stored).unwrap()).unwrap()), json(&stored));

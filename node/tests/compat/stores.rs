@@ -33,10 +33,11 @@ fn stored_journals_keep_their_amendments_and_savings() {
 #[test]
 fn stored_journals_keep_their_ownership_records() {
     let hosts = [("a1", "A"), ("b1", "B")].map(|(name, site)| (name.to_owned(), site.to_owned()));
-    for (host, answer) in [("a1", "owners-a1"), ("b1", "owners")] {
-        let answer = crate::journal::fixture(&format!("stores-11e0f5e7/answers/{answer}.json"));
+    let answers = |release| [(release, "a1", "owners-a1"), (release, "b1", "owners")];
+    for (release, host, answer) in ["11e0f5e7", "224fcb66", "552b6ca3"].map(answers).concat() {
+        let answer = crate::journal::fixture(&format!("stores-{release}/answers/{answer}.json"));
         let answer: Value = serde_json::from_slice(&fs::read(answer).unwrap()).unwrap();
-        let (_dir, _, records) = crate::journal::open(&format!("stores-11e0f5e7/{host}"));
+        let (_dir, _, records) = crate::journal::open(&format!("stores-{release}/{host}"));
         let (now, directory) = (Instant(10_000_000_000), Directory::new(&hosts, &[]).unwrap());
         let (me, life) = (NodeId::of(host), Incarnation(1 << 60));
         let node = Node::new(now, me, life, Config::default(), directory, &records).unwrap();

@@ -1,6 +1,6 @@
 #!/bin/bash
-# A host with a UPS evacuates to a host of the release OLD, which cannot read its report of the battery. It switches
-# off without a promise that this host could not acknowledge.
+# A host with a UPS evacuates to a host of the release OLD, and switches off with a promise that this host
+# acknowledges.
 . "$(dirname "$0")/../lib/case.sh"
 . "$(dirname "$0")/../lib/systemd.sh"
 . "$(dirname "$0")/../lib/releases.sh"
@@ -18,4 +18,5 @@ eventually test -e "$(host_path a2 /run/poweroff)"
 expect_state b1 db running
 eventually says b1 report '.evacuation.state == "done"'
 shut_down a2 poweroff
-test ! -e "$(host_path a2 /var/lib/lifeboat/absence.json)"
+says b1 status '.switched_off == ["a2"]'
+test -e "$(host_path a2 /var/lib/lifeboat/absence.json)"

@@ -16,7 +16,7 @@ unpack_stores() { # HOST RECORDING
     tar -cC "$2/$1" --exclude={./{boot,fences}.json,'*.gz',./{web,lost}.xml} . | tar -xkC "$state_dir"
     gzip -dc "$2/$1/journal.redb.gz" >"$state_dir/journal.redb"
     # The records identify each image by its inode, which no copy can keep.
-    on "$1" python3 "$2/../stores-11e0f5e7/renumber" /var/lib/lifeboat "$IMAGES"
+    on "$1" python3 "${lib:?}/../../compat/stores-11e0f5e7/renumber" /var/lib/lifeboat "$IMAGES"
 }
 
 # The host gives the same answers, every recovery point has its contents, and a VM with UEFI and a TPM boots from the oldest one.

@@ -1,6 +1,6 @@
 # Hosts that run the release OLD, and are upgraded one at a time. For the cases that need it.
 
-[[ -n ${OLD:-} ]] || skip "set OLD to the binary from: tests/compat/build-release 224fcb66"
+[[ -n ${OLD:-} ]] || skip "set OLD to the binary from: tests/compat/build-release 552b6ca3"
 new=$LB
 export CONFINE=no
 # A link, of which each host has its own.

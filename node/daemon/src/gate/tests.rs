@@ -66,11 +66,12 @@ fn stored_fences_refuse_and_only_passing_ones_are_replayed() {
 
 #[test]
 fn stored_files_of_the_previous_release_open_whole() {
-    use lifeboat_store::testing::check_kind;
+    use lifeboat_store::testing::{check_kind, check_recent};
     let guarded = check_kind::<ByVm<Guarded>>().into_iter().flat_map(ByVm::into_map);
     assert!(guarded.into_iter().any(|(_, vm)| vm.name == "db" && vm.probe.is_some()));
     check_kind::<ByVm<(String, Fence)>>();
     check_kind::<Boot>();
+    check_recent::<super::formats::Stopped>();
 }
 
 #[test]
