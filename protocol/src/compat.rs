@@ -7,7 +7,6 @@ mod packed;
 #[cfg(test)]
 mod tests;
 pub(crate) mod wire_13;
-pub(crate) mod wire_15;
 
 /// Part of [`crate::node`].
 pub(crate) mod node {

@@ -196,6 +196,11 @@ impl Host {
         self.is_closed = true;
     }
 
+    /// Whether the host shuts down, and the daemon goes on until the guests have stopped.
+    pub(crate) fn takes_guests_back(&self) -> bool {
+        self.is_closed && !self.is_stopping
+    }
+
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed
     }

@@ -115,7 +115,6 @@ pub use amendment::Adjustment;
 #[doc(hidden)]
 pub use compat::journal_12;
 #[doc(hidden)]
-pub use compat::wire_15::to_version_15;
 pub use compat::{groups, settled};
 pub use config::Config;
 pub use directory::Directory;

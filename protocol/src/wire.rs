@@ -8,9 +8,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// First byte of every message. Journal records have their own: [`crate::journal::VERSION`].
 pub const VERSION: u8 = 15;
-/// The newest version that a node supports. It differs from [`VERSION`] only in the statuses of hosts with a UPS, so
-/// its messages begin with the same byte.
-pub const NEWEST: u8 = 16;
+/// The version that hosts must have in common. It also covers what their drivers exchange. The messages of this crate
+/// begin with [`VERSION`] all the same.
+pub const NEWEST: u8 = 17;
 /// The public types have had the same layout since this version.
 pub(crate) const OLDEST: u8 = 13;
 /// Most bytes of one encoded thing.

@@ -13,8 +13,9 @@ from .schedule import Invalid
 from .step import Kind, Step
 
 PREVIOUS_RELEASE = "552b6ca3"
+DOCUMENTED = "--features lifeboat/libvirt,lifeboat-hypervisor/libvirt"
 LAB_PARTS = 4
-CASE_PARTS = {"power-cut-sweep": "KINDS", "random-lives": "SEED", "platform-journey": "PAIRS"}
+CASE_PARTS = {"power-cut-sweep": "KINDS", "random-lives": "SEED", "random-moves": "SEED", "platform-journey": "PAIRS"}
 """The cases that take too long for one step. Each word of this variable's default is a step of its own."""
 CARGO = "--locked --release --package lifeboat-features"
 WITH_LIBVIRT = "--features lifeboat-features/libvirt"
@@ -53,7 +54,7 @@ def _builds(project: Project) -> Iterator[Step]:
         CARGO_TARGET_DIR=str(project.target / "planted"),
     )
     yield build("lint:rust", "tests/lint-rust")
-    yield build("released:rust", "tests/compat/rust-api/check")
+    yield build("lint:rustdoc", f"cargo doc {CARGO} --workspace --no-deps {DOCUMENTED}", RUSTDOCFLAGS="-D warnings")
     yield build("build:shared-features", "tests/features/check")
     yield build("build:save-cache", "tests/dependency-cache save", "build:libvirt-tests", "lint:rust")
     yield build(
@@ -71,7 +72,6 @@ def _checks(project: Project) -> Iterator[Step]:
     yield _step("schedule", Kind.COMPUTE, "tests/run --check")
     yield _step("runner", Kind.TIMED, "python3 -B -m unittest discover --start-directory tests/runner -t tests")
     yield _step("lint:scripts", Kind.COMPUTE, "tests/lint-scripts", "install")
-    yield _step("released:rust-checker", Kind.COMPUTE, "tests/compat/rust-api/test")
     yield _step("specification", Kind.COMPUTE, "protocol/spec/check", "install")
     yield _step("sim:fixed-seeds", Kind.COMPUTE, f"{simulator} verify tests/seeds.toml", "build:tests")
     yield _step("sim:injected-bugs", Kind.COMPUTE, f"{with_bugs} planted --seeds 300", "build:injected-bugs")

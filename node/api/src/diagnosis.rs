@@ -100,12 +100,9 @@ impl HostHealth {
 }
 
 impl LinkHealth {
-    /// `is_direct`: migrations bypass the carriers, so the capacity has to be configured.
-    pub fn of(link: LinkInfo, from_site: &str, is_direct: bool) -> Self {
-        let fix = match is_direct {
-            true => "set its `ceiling`".to_owned(),
-            false => format!("run `lifeboat doctor --measure` on a host of site {from_site}"),
-        };
+    /// `from_site` is the name of the site that sends.
+    pub fn of(link: LinkInfo, from_site: &str) -> Self {
+        let fix = format!("run `lifeboat doctor --measure` on a host of site {from_site}");
         let problem = "its capacity is not measured, so the times of a plan may be far off";
         let finding = Finding::warning(Code::LinkUnmeasured.name(), problem, fix);
         Self {

@@ -28,11 +28,9 @@ use crate::{
     socket::bind_private,
 };
 
-/// The channels whose sockets QEMU itself uses.
-const QEMU_CHANNELS: [&str; 2] = ["memory", "disks"];
-
+/// Whether QEMU itself uses the channel's socket.
 fn is_for_qemu(channel: &Channel) -> bool {
-    QEMU_CHANNELS.contains(&channel.name.as_str())
+    channel.name == "memory"
 }
 
 /// Listens on a channel's socket at the source.

@@ -266,8 +266,7 @@ fn streams(page: &[u8]) -> [Vec<u8>; 3] {
         &word(0x2028),
         page,
     ];
-    let write = [0x2560_9513_0000_0001, 7, 4096].map(word).concat();
-    let disk: [&[u8]; 5] = [b"\0\0\0\x03IHAVEOPT", &write, &8192_u32.to_be_bytes(), page, page];
+    let disk: [&[u8]; 3] = [b"\0\0\0\x1e{\"Ok\":{\"Pages\":[0,4096,8192]}}", page, page];
     let file: [&[u8]; 3] = [b"\0\0\0\x11{\"Ok\":{\"Data\":0}}", page, page];
     [memory.concat(), disk.concat(), file.concat()]
 }

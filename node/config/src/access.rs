@@ -64,15 +64,11 @@ impl RawAccess {
     pub(super) fn check(
         self,
         nodes: &[NodeConfig],
-        direct: bool,
         problems: &mut Problems,
     ) -> (Access, Confinement) {
         let Self { mut access, mut confine } = self;
         let mut rules = Confinement::default();
         rules.enforce = flag(confine.take("enforce"), problems);
-        if rules.enforce && direct {
-            problems.at(confine.line, "[confine] cannot be enforced with direct = true, which opens libvirt to the other hosts");
-        }
         [rules.paths, rules.emulators] = ["paths", "emulators"]
             .map(|key| list(confine.take(key), problems, parse_directory).unwrap_or_default());
         let [features, networks, pools] = ["features", "networks", "pools"]

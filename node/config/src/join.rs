@@ -27,7 +27,6 @@ pub struct Welcome {
     stored: Stored,
     resolved: Resolved,
     copy_storage: bool,
-    direct: bool,
     /// `heartbeat`, `dead_after` and `lease`.
     timing: [Duration; 3],
     /// The `[[link]]` tables.
@@ -57,7 +56,6 @@ impl Welcome {
             stored: stored.clone(),
             resolved: resolved.clone(),
             copy_storage: config.hypervisor.copy_storage,
-            direct: config.hypervisor.direct,
             timing: [heartbeat, dead_after, lease],
             links: config.links.iter().map(link_entry).collect(),
             mappings: source.storage.mappings.clone(),
@@ -134,7 +132,6 @@ impl Applicant {
         let mappings = welcome.mappings.iter().map(|(site, mapping)| mapping_entry(site, mapping));
         let shared = Shared {
             copy_storage: welcome.copy_storage,
-            direct: welcome.direct,
             timing: Timing { heartbeat, dead_after, lease },
             nodes: std::iter::once(own).chain(&welcome.listed).map(member_entry).collect(),
             links: only_links(&welcome.links)?,

@@ -111,9 +111,6 @@ pub struct HypervisorConfig {
     pub kind: HypervisorKind,
     /// Whether disks that the destination does not share may be copied: `"auto"` or `true`. Default no.
     pub copy_storage: bool,
-    /// Let hypervisors talk to each other over the network without the carrier: shares are then
-    /// kept only roughly and an outage costs the move. Default no.
-    pub direct: bool,
 }
 
 /// Which hypervisor, and how to reach it.

@@ -12,7 +12,6 @@ use super::{HypervisorKind, InitOptions, LinkConfig, NodeConfig, Timing};
 /// The settings that are the same on all hosts. The strings hold TOML tables.
 pub(super) struct Shared {
     pub(super) copy_storage: bool,
-    pub(super) direct: bool,
     pub(super) timing: Timing,
     pub(super) nodes: String,
     pub(super) links: String,
@@ -26,7 +25,6 @@ impl Shared {
         let others = options.others.iter().map(|node| member_entry(&node.into()));
         Self {
             copy_storage: true,
-            direct: false,
             timing: Timing::WAN,
             nodes: std::iter::once(member_entry(own)).chain(others).collect(),
             links: options.links.iter().map(link_entry).collect(),
@@ -53,7 +51,7 @@ pub(super) fn render(
             format!("kind = \"embedded\"\nsocket = {}", quoted_path(socket))
         }
     };
-    let Shared { direct, nodes, mappings, .. } = shared;
+    let Shared { nodes, mappings, .. } = shared;
     let links = if shared.links.is_empty() { LINK_EXAMPLE } else { &shared.links };
     let copy_storage = if shared.copy_storage { "\"auto\"" } else { "false" };
     let presets = [("lan", Timing::LAN), ("slow", Timing::SLOW), ("wan", Timing::WAN)];
@@ -95,9 +93,6 @@ target = "terminal"
 # "auto" or true: copy each disk that the destination does not share.
 # false: a VM with such a disk is blocked.
 copy_storage = {copy_storage}
-# Migrate without the carrier (the migration proxy). A fallback: bandwidth shares are approximate,
-# and a link outage aborts the migration.
-direct = {direct}
 
 # Where arriving files may be written, besides libvirt's storage pools.
 # [storage]

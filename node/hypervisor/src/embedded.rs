@@ -252,9 +252,6 @@ impl Hypervisor for EmbeddedHypervisor {
 
     async fn begin(&self, order: MigrationOrder) -> Result<(), HypervisorError> {
         let what = "migrate a VM";
-        if order.direct.is_some() {
-            return Err(refused(what, "it migrates only through the carrier".into()));
-        }
         let list = self.list(what, &[order.vm]).await?;
         if let Some(one) = list.iter().find(|one| id(&one.definition.uuid) == order.vm) {
             refuse_if_pinned(what, &one.definition)?;

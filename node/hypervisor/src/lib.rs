@@ -83,17 +83,6 @@ pub struct MigrationOrder {
     /// Whether the VM is shut off, so that only its disks and its definition travel. Meanwhile it is
     /// [`Copy::Switching`] here; it is [`Copy::ShutOff`] at its destination once all has come.
     pub shut_off: bool,
-    /// A direct migration without the carrier. `None` means: through `channels`.
-    pub direct: Option<Direct>,
-}
-
-/// Where a direct migration goes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Direct {
-    /// The destination, as in a URI: a name, or an address, one of IPv6 in brackets.
-    pub host: String,
-    /// What the hypervisor itself should keep to, bytes per second.
-    pub rate: u64,
 }
 
 /// How far an outgoing migration has come.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Channel, HypervisorError, VmId, guests::Attachment};
 
-/// The name of the channel that carries files. Direct migrations need it too.
+/// The name of the channel that carries files and disks.
 pub const FILES_CHANNEL: &str = "files";
 
 /// What a driver needs to know about its host and the cluster.

@@ -21,6 +21,8 @@ hosts share the WAN links and migrate their virtual machines to other sites.
 mkdir -p "%{buildroot}"
 cp -a "%{_sourcedir}/usr" "%{_sourcedir}/etc" "%{buildroot}/"
 
+%pre -f %{lifeboat_packaging}/check-upgrade
+
 %post
 if [ -d /run/systemd/system ]; then
     systemd-sysusers lifeboat.conf || :

@@ -156,9 +156,7 @@ fn of_hosts(status: &Status, peers: &PeerData) -> Vec<Problem> {
     for host in status.hosts.iter().filter(|host| host.name != *own) {
         if let Some(version) = peers.incompatible_wire_versions.get(&host.name) {
             let remedy = match *version < wire::NEWEST {
-                true => {
-                    "upgrade it to 0.3.0 first, or stop all daemons and upgrade all hosts together"
-                }
+                true => "upgrade it",
                 false => "upgrade this host",
             };
             problems.push(problem!(

@@ -1,8 +1,5 @@
-//! What release 0.1.0 stored, and code that was written against it, keep working.
+//! What earlier releases have stored still opens.
 
 mod client;
-mod driver;
 mod journal;
 mod stores;
-#[rustfmt::skip]
-mod surface;

@@ -142,18 +142,6 @@ pub(crate) fn validate_batch(bytes: &[u8]) -> Result<(), String> {
     records.try_for_each(|record| Replicated::read(record).map(drop))
 }
 
-/// The same batch with each record changed. `None` if it is malformed.
-pub(crate) fn convert_batch(
-    bytes: &[u8],
-    convert: impl Fn(Replicated) -> Replicated,
-) -> Option<Vec<u8>> {
-    let mut batch: Batch = wire::decode_as(FORMAT, bytes).ok()?;
-    for record in batch.page.iter_mut().flat_map(|page| &mut page.records) {
-        record.body = wire::encode(&convert(Replicated::read(record).ok()?));
-    }
-    Some(wire::encode_as(FORMAT, &batch))
-}
-
 /// Whether a message is for [`Replication::receive`].
 pub(crate) fn is_batch(bytes: &[u8]) -> bool {
     bytes.first() == Some(&FORMAT)

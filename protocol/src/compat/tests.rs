@@ -77,7 +77,7 @@ fn a_heartbeat_has_the_same_effect_as_a_public_type() {
 #[test]
 fn the_wire_version_is_that_of_the_newest_daemon() {
     let (mut node, b1) = (start("a1", &[]), NodeId::of("b1"));
-    assert_eq!((node.wire_version(NodeId::of("a1")), node.wire_version(b1)), (Some(16), None));
+    assert_eq!((node.wire_version(NodeId::of("a1")), node.wire_version(b1)), (Some(17), None));
     for (what, from, bytes, expect) in [
         ("an old host, through a relay", "b2", status(1, 14), 14),
         ("upgraded", "b1", heartbeat(3, 15), 15),
@@ -92,33 +92,6 @@ fn the_wire_version_is_that_of_the_newest_daemon() {
 }
 
 #[test]
-fn a_peer_of_version_15_gets_a_status_without_its_battery() {
-    let batches = |battery| {
-        let (names, mut sent) = (["b1", "a1"], Vec::new());
-        let mut nodes = names.map(|name| start(name, &[]));
-        nodes[0].set_battery(NOW, battery);
-        for step in 0..40 {
-            let (from, now) =
-                (step % 2, NOW + core::time::Duration::from_millis(100 * step as u64));
-            nodes[from].handle(now, Input::Wake);
-            while let Some(output) = nodes[from].poll_output() {
-                if let Output::Send { to, bytes } = output
-                    && to == NodeId::of(names[1 - from])
-                {
-                    sent.push(bytes.clone());
-                    let from_id = NodeId::of(names[from]);
-                    nodes[1 - from].handle(now, Input::Received { from: from_id, bytes });
-                }
-            }
-        }
-        sent
-    };
-    let (with, without) = (batches(Some(crate::battery::Battery::named("rack"))), batches(None));
-    assert!(with != without);
-    assert!(with.into_iter().filter_map(crate::to_version_15).eq(without));
-}
-
-#[test]
 fn a_node_states_its_version_through_the_released_types() {
     let (mut sender, mut node, from) = (start("b1", &[]), start("a1", &[]), NodeId::of("b1"));
     sender.handle(NOW, Input::Wake);
@@ -129,7 +102,7 @@ fn a_node_states_its_version_through_the_released_types() {
             node.handle(NOW, Input::Heard { from, heartbeat: message.heartbeat.into() });
         }
     }
-    assert_eq!(node.wire_version(from), Some(16));
+    assert_eq!(node.wire_version(from), Some(17));
 }
 
 #[test]

@@ -239,7 +239,7 @@ pub(crate) enum GivingUp {
     PausedTooLong,
     /// Its guest writes faster than it is sent: the next attempt does this about it.
     Outruns(Remedy),
-    /// It would miss its deadline, or its VM is to restart.
+    /// It would miss its deadline, its VM is to restart, or its host shuts down.
     Late,
     /// The destination has refused to renew its reservation.
     ReservationLost,
@@ -317,6 +317,15 @@ impl Departure {
             Phase::Switching | Phase::Deciding { .. } | Phase::Gone { .. } => !self.offline(),
             _ => false,
         }
+    }
+
+    /// Whether the hypervisor may have locked its guest for a live migration, so that nothing can shut that down.
+    pub fn holds_guest(&self) -> bool {
+        let is_open = !matches!(self.phase, Phase::Gone { .. } | Phase::Kept { .. });
+        self.begun()
+            && is_open
+            && !self.is_restart()
+            && self.vm.state != crate::vm::RunState::ShutOff
     }
 
     /// Whether nothing of the VM could run here any more.

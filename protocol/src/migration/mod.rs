@@ -330,6 +330,14 @@ impl Migrations<'_, &mut State> {
                 {
                     departure.abort(GivingUp::Asked, fx);
                 }
+                (Phase::Beginning { .. } | Phase::Moving, _)
+                    if self.host.takes_guests_back()
+                        && departure.holds_guest()
+                        && !departure.ahead
+                        && departure.giving_up.is_none() =>
+                {
+                    departure.abort(GivingUp::Late, fx);
+                }
                 _ => {}
             }
             let ended = departure.tick(

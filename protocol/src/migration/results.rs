@@ -47,6 +47,8 @@ pub(crate) struct Retry {
     pub(crate) failed_restarts: u8,
     /// Bytes that its attempts put on the wire in vain.
     pub(crate) sent: u64,
+    /// The longest time for which one of them has paused its guest, in milliseconds.
+    pub(crate) paused_ms: u64,
     /// Destinations that refused it, until when they are avoided, and why.
     pub(crate) refused: Map<NodeId, (Instant, String)>,
 }
@@ -139,7 +141,8 @@ impl Migrations<'_, &mut State> {
                     fx.out(Output::Forget { id: departure.id });
                 }
                 self.note_stale_definition(departure.id, fx);
-                let in_vain = self.state.retries.remove(&vm).map_or(0, |retry| retry.sent);
+                let earlier = self.state.retries.remove(&vm).unwrap_or_default();
+                let downtime_ms = downtime_ms.map(|it| it.max(earlier.paused_ms));
                 let at = Instant(now.0.saturating_sub(nanoseconds(Duration::from_millis(ago_ms))));
                 let known = self.requests.evacuations().get(departure.evacuation);
                 let age = known.map(|known| known.age(at));
@@ -155,7 +158,7 @@ impl Migrations<'_, &mut State> {
                     ended: self.had_stopped(&departure, fx),
                     downtime_ms,
                     bytes_needed: departure.vm.bytes(),
-                    bytes_sent: departure.bytes_sent().saturating_add(in_vain),
+                    bytes_sent: departure.bytes_sent().saturating_add(earlier.sent),
                     bytes_saved: departure.bytes_saved,
                     attempts: departure.attempts,
                     dirty_rate: departure.progress.dirty_rate,
@@ -233,6 +236,7 @@ impl Migrations<'_, &mut State> {
         let elsewhere = self.another_takes(now, departure, false);
         let was_stopped = departure.is_restart() && self.awaits_boot(vm);
         let telling = matches!(departure.phase, crate::departures::Phase::Kept { .. });
+        let paused_ms = departure.paused_ms(now).filter(|_| !departure.is_restart());
         let not_begun = departure.phase == crate::departures::Phase::Reading;
         if telling && reason.is_empty() && departure.decided == Decided::Kept {
             let id = departure.id;
@@ -251,8 +255,9 @@ impl Migrations<'_, &mut State> {
             }
             return;
         }
+        let retry = self.state.retries.entry(vm).or_default();
+        retry.paused_ms = retry.paused_ms.max(paused_ms.unwrap_or(0));
         if giving_up == Some(GivingUp::Late) {
-            let retry = self.state.retries.entry(vm).or_default();
             retry.sent = retry.sent.saturating_add(sent);
             let text = alloc::format!("the live migration of {name} was abandoned to save time");
             return fx.vm_notice(NoticeKind::Vm, vm, evacuation, text);

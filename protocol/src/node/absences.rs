@@ -7,7 +7,6 @@ use crate::{
     directory::NodeEntry,
     ids::{Incarnation, NodeId},
     time::Instant,
-    wire,
 };
 
 #[doc(hidden)]
@@ -24,7 +23,6 @@ impl Node {
         }
         let stays = |(host, entry): (NodeId, &NodeEntry)| {
             let stays = self.permits().is_up(now, host)
-                && self.cluster.wire_version(host) >= Some(wire::NEWEST)
                 && self.requests.evacuations().draining(host, entry.site).next().is_none();
             (host != self.local.me && stays).then_some(host)
         };

@@ -156,8 +156,15 @@ impl Node {
     }
 
     /// This host's guests are about to be stopped for its shutdown. No migration begins any more, but rounds go on.
+    /// Live migrations are aborted, unless their switchover has begun.
     pub fn close_for_shutdown(&mut self) {
         self.host.close();
+    }
+
+    /// Whether a live migration from this host could end within this time.
+    pub fn has_migration_ending_within(&self, now: Instant, time: Duration) -> bool {
+        let mut live = self.departures().all().filter(|it| it.holds_guest());
+        live.any(|it| it.on_the_wire(it.remaining()) <= self.share(now, it.link).bytes_in(time))
     }
 
     /// Another host shuts down.

@@ -100,6 +100,7 @@ class Hypervisor:
         elif what == "expect_arrival":
             guest.state = "expected"
             _spawn(_accept_all(request["path"], partial(self._receive, guest)))
+            _spawn(_accept_all(request["path"] + "0", partial(streams.answer_reads, guest.recording.image)))
         elif what == "migrate":
             guest.is_migrating = True
             _spawn(partial(self._send, guest, request["path"]))

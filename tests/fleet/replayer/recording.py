@@ -1,9 +1,10 @@
-"""The bytes that QEMU sends for one saved guest: its disk as NBD writes, and then its memory."""
+"""The bytes of one saved guest's migration: the first pass through its disk, and then its memory."""
 
 from __future__ import annotations
 
 import hashlib
 import itertools
+import json
 import struct
 import subprocess
 import tempfile
@@ -14,10 +15,6 @@ from pathlib import Path
 
 PAGE = 4096
 WRITE_BYTES = 1 << 20
-NBD_REQUEST = struct.Struct(">IHHQQI")
-NBD_REQUEST_MAGIC = 0x25609513
-NBD_WRITE = 1
-MIRROR_HANDSHAKE = b"\0\0\0\3IHAVEOPT\0\0\0\7\0\0\0\x09\0\0\0\3vda\0\0"
 
 
 @dataclass(frozen=True)
@@ -50,9 +47,9 @@ class Recording:
         saved = (self.directory / "state").read_bytes()
         self.memory_stream.write_bytes(saved[saved.index(b"QEVM") :])
         with self.disk_stream.open("wb") as stream:
-            stream.write(MIRROR_HANDSHAKE)
+            stream.write(_message(None))
             for offset, data in self._writes():
-                stream.write(NBD_REQUEST.pack(NBD_REQUEST_MAGIC, 0, NBD_WRITE, 0, offset, len(data)) + data)
+                stream.write(_message({"Pages": [0, offset, len(data)]}) + data)
 
     def pages(self) -> Iterator[bytes]:
         for _, data in self._writes():
@@ -67,6 +64,11 @@ class Recording:
                     return
                 if data != bytes(len(data)):
                     yield offset, data
+
+
+def _message(body: object) -> bytes:
+    text = json.dumps({"Ok": body}, separators=(",", ":")).encode()
+    return struct.pack(">I", len(text)) + text
 
 
 def _memory_pages(stream: bytes) -> Iterator[bytes]:

@@ -1,4 +1,4 @@
-"""Both ends of a replayed migration's connections. The destination greets each one as an NBD server."""
+"""Both ends of a replayed migration's connections."""
 
 from __future__ import annotations
 
@@ -7,12 +7,14 @@ import struct
 from collections.abc import Callable
 from pathlib import Path
 
-from .recording import NBD_REQUEST, Recording
+from .recording import Recording
 
 CHUNK_BYTES = 1 << 20
 GREETING = b"NBDMAGICIHAVEOPT\0\3"
 ARRIVED = b"!"
-READER_HANDSHAKE = b"\0\0\0\3IHAVEOPT\0\0\0\1\0\0\0\3vda"
+READER_HANDSHAKE = b"\0\0\0\3IHAVEOPT\0\0\0\1\0\0\0\0"
+MEMORY_MAGIC = b"QEVM"
+NBD_REQUEST = struct.Struct(">IHHQQI")
 NBD_REPLY_MAGIC = 0x67446698
 
 
@@ -23,23 +25,20 @@ def send(connection: socket.socket, stream: Path, report: Callable[[int], None])
         for offset in range(0, size, CHUNK_BYTES):
             report(min(CHUNK_BYTES, size - offset))
             connection.sendfile(file, offset, CHUNK_BYTES)
-    if _read(connection, len(GREETING + ARRIVED)) != GREETING + ARRIVED:
+    if _read(connection, len(ARRIVED)) != ARRIVED:
         raise ConnectionError("the destination has not confirmed the stream")
 
 
 def serve(connection: socket.socket, recording: Recording, memory_arrived: Callable[[], None]) -> None:
-    """Takes the disk or the memory, or answers a carrier's reads of the disk."""
+    """Takes the disk or the memory."""
     with connection:
-        connection.sendall(GREETING)
-        start = _read(connection, len(READER_HANDSHAKE))
-        if start == READER_HANDSHAKE:
-            return _answer_reads(connection, recording.image)
-        is_memory = start.startswith(b"QEVM")
+        start = _read(connection, len(MEMORY_MAGIC))
+        is_memory = start == MEMORY_MAGIC
         _compare(connection, start, recording.memory_stream if is_memory else recording.disk_stream)
         if is_memory:
             memory_arrived()
         connection.sendall(ARRIVED)
-        # A mirror stays connected until the switchover.
+        # A disk's connection stays open until the switchover.
         connection.recv(1)
 
 
@@ -56,9 +55,12 @@ def _compare(connection: socket.socket, start: bytes, stream: Path) -> None:
         raise ConnectionError(f"what has arrived differs from {stream}")
 
 
-def _answer_reads(connection: socket.socket, image: Path) -> None:
+def answer_reads(image: Path, connection: socket.socket) -> None:
+    """Serves a carrier's reads of the disk."""
+    connection.sendall(GREETING)
+    _read(connection, len(READER_HANDSHAKE))
     connection.sendall(struct.pack(">QH", image.stat().st_size, 1))
-    with image.open("rb", buffering=0) as file, connection.makefile("rb") as requests:
+    with connection, image.open("rb", buffering=0) as file, connection.makefile("rb") as requests:
         while request := requests.read(NBD_REQUEST.size):
             *_, cookie, offset, length = NBD_REQUEST.unpack(request)
             file.seek(offset)

@@ -22,7 +22,7 @@ go_home() {
 echo '== a bitmap stops recording while the guest waits for its last batch'
 evacuate_until last-batch db
 node=$(virsh_at a1 qemu-monitor-command db query-block | jq -e '.return[0].inserted["node-name"]')
-virsh_at a1 qemu-monitor-command db block-dirty-bitmap-disable "{\"node\":$node,\"name\":\"lifeboat-interim-written\"}" | jq -e .return
+virsh_at a1 qemu-monitor-command db block-dirty-bitmap-disable "{\"node\":$node,\"name\":\"lifeboat-batch-written\"}" | jq -e .return
 expect_attempt_fails last-batch db 'disk vda changed'
 mark a1 db 1
 expect_arrival db

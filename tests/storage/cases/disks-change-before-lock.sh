@@ -18,19 +18,19 @@ echo '== a backup takes a snapshot before one attempt, and commits it before the
 evacuate_until migrate plain
 take_snapshot plain
 mark a1 plain 1
-expect_attempt_fails migrate plain 'disk vda was'
+expect_attempt_fails migrate plain 'disk vda '
 await_held a1 migrate
 virsh_at a1 blockcommit plain vda --active --pivot --delete
-expect_attempt_fails migrate plain 'disk vda was'
+expect_attempt_fails migrate plain 'disk vda '
 expect_arrival plain
 guest_has_mark b1 plain 1
 
-echo '== a snapshot on top of the temporary overlay'
+echo '== a snapshot of a disk that goes to its replica'
 evacuate_until migrate protected
 mark a1 protected 2
 take_snapshot protected
 write_live a1 protected 3
-expect_attempt_fails migrate protected 'disk vda was'
+expect_attempt_fails migrate protected 'disk vda '
 expect_arrival protected
 guest_has_mark b1 protected 2
 guest_io b1 protected 0 'read -q -P 3 4M 1M'

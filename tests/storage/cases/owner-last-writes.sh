@@ -1,5 +1,5 @@
 #!/bin/bash
-# The source loses power while it mirrors a protected VM's disk. One `recover` settles the migration. When the source
+# The source loses power while it migrates a protected VM. One `recover` settles the migration. When the source
 # returns, it keeps the writes that never left it, also after it has become the standby host.
 . "$(dirname "$0")/../lib/case.sh"
 FS=ext4 lab_up A=a1 B=b1
@@ -9,9 +9,8 @@ join_cluster
 protect_once a1 B db
 lab wan set --rate 1mbit
 start_evacuation
-eventually expect_output lifeboat-overlay active_disk a1 db
-write_noise a1 db
 eventually expect_state b1 db paused
+write_noise a1 db
 lab wan cut
 write_live a1 db 7
 lose b1 a1

@@ -13,8 +13,10 @@ protect_once a1 B db
 lab wan set --rate 1mbit
 write_noise a1 db
 write_live a1 db 7
+before=$(sent_mib)
 start_evacuation
-eventually expect_output lifeboat-overlay active_disk a1 db
+is_sending() { (($(sent_mib) > before + 1)); }
+eventually is_sending
 eventually grep evacuation_started "$WORK/events"
 lose b1 a1
 lab wan set --rate 400mbit

@@ -1,11 +1,10 @@
 #!/bin/bash
-# libvirtd dies while it puts a migration's overlay on a disk. No write is lost, and the VM can still leave.
+# libvirtd has died while release 0.4.0 put a migration's overlay on a disk. No write is lost, and the VM can still leave.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
 disk=$IMAGES/db.qcow2
 top=$disk.lifeboat-overlay.qcow2
 live_state=$(host_path a1 /run/libvirt/qemu/db.xml)
-definition=$(host_path a1 /etc/libvirt/qemu/db.xml)
 image a1 "$disk"
 boot a1 db --disk "$disk"
 original=$(chains a1 db)
@@ -65,17 +64,11 @@ start_daemon a1
 eventually has_chains a1 db "$original"
 expect_written a1 "$disk" 3
 
-echo "== libvirtd is killed as soon as the definition names the overlay"
+echo "== the VM can still leave"
 await_contact
 protect db
 eventually is_ready a1
-hold a1 overlay
 start_evacuation
-await_held a1 overlay
-grep -F "$top" "$definition"
-lab libvirtd a1 kill
-release a1 overlay
-lab libvirtd a1 start
 eventually expect_only_at b1 db running
 eventually has_chains b1 db "$original"
 expect_written b1 "$disk" 3

@@ -12,6 +12,7 @@ needs_permits() { grep -qs '"needs_permit": *true' "$(host_path "$1" /var/lib/li
 eventually needs_permits a1
 upgrade b1
 upgrade a1
+eventually says a1 status 'any(.hosts[]; .name == "b1" and .state == "alive" and .hypervisor_up)'
 expect_protected a1 db b1 5
 settle
 

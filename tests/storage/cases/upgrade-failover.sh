@@ -1,6 +1,6 @@
 #!/bin/bash
-# A cluster of the release OLD with failover is upgraded one machine at a time. The VM stays armed and is not stopped.
-# Its lease guard stays that of the old release, and it fails over all the same.
+# A cluster of the release OLD with failover is upgraded one machine at a time. The package refuses that until failover
+# is paused. The VM is not stopped, and is armed again afterwards. Its lease guard stays that of the old release.
 . "$(dirname "$0")/../lib/case.sh"
 . "$(dirname "$0")/../lib/failover.sh"
 . "$(dirname "$0")/../lib/releases.sh"
@@ -21,13 +21,25 @@ upgrade_arbiter() {
     start_arbiter c1
 }
 
-for step in 'upgrade b1' 'upgrade a1' upgrade_arbiter; do
-    echo "== $step"
-    $step
-    await_armed db a1 b1
+# The package's script asks the installed program.
+may_upgrade() { # HOST
+    mkdir -p "$SHARED/installed/usr/bin"
+    ln -sfn "$LB" "$SHARED/installed/usr/bin/lifeboat"
+    on "$1" env "DPKG_ROOT=$SHARED/installed" "$lib/../../../node/packaging/check-upgrade"
+}
+
+expect_refusal 'lifeboat failover pause' may_upgrade b1
+lifeboat failover pause
+upgrade_arbiter
+for host in b1 a1; do
+    echo "== $host"
+    may_upgrade $host
+    upgrade $host
     expect_history_stays $((LEASE + 1)) db 'start a1'
-    await_armed db a1 b1
 done
+await_cluster
+eventually lifeboat failover resume
+await_armed db a1 b1
 expect_equal "the guard of a1" "$(on a1 cat /run/lifeboat/guard.pid)" "$guard"
 
 echo '== a lapse under the old guard'

@@ -21,6 +21,7 @@ eventually has_images raw
 
 upgrade b1
 upgrade a1
+await_cluster
 eventually has_images raw
 touch "$SHARED/slow"
 await_contact

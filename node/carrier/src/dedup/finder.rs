@@ -23,8 +23,8 @@ pub(crate) struct Finder {
 pub(crate) struct Found {
     /// The offsets of its whole pages.
     pub(crate) pages: Vec<usize>,
-    /// In a disk's stream, the number of each of those pages on the disk.
-    pub(crate) disk_pages: Vec<u64>,
+    /// Those that are written to a disk, each with the numbers of that disk and of the page there.
+    pub(crate) disk_pages: Vec<(usize, (u64, u64))>,
     /// How much of it was scanned. The rest begins a page, and must be passed again with what follows it.
     pub(crate) scanned: usize,
     /// Zeros that the stream describes without holding them.
@@ -32,6 +32,18 @@ pub(crate) struct Found {
 }
 
 impl Finder {
+    /// Whether these are the first bytes of a transfer of files and disks.
+    pub(crate) fn begins_files(bytes: &[u8]) -> bool {
+        let mut format = Format::default();
+        format.parse(bytes);
+        matches!(format, Format::Files)
+    }
+
+    /// For a transfer of files and disks, from any point of it.
+    pub(crate) fn in_files() -> Self {
+        Self { format: Format::Files, ..Self::default() }
+    }
+
     /// Scans the next piece. With `to_end` it scans all of it, and gives up a page that is incomplete.
     pub(crate) fn scan(&mut self, bytes: &[u8], to_end: bool) -> Found {
         let mut found = Found::default();
@@ -44,12 +56,12 @@ impl Finder {
             } else if body.pages > 0 {
                 if rest.len() >= PAGE {
                     found.pages.push(found.scanned);
-                    found.disk_pages.extend(body.disk_page);
+                    found.disk_pages.extend(body.place.map(|it| (found.scanned, it)));
                 } else if !to_end {
                     break;
                 }
                 body.pages -= 1;
-                body.disk_page = body.disk_page.map(|it| it + 1);
+                body.place = body.place.map(|(disk, page)| (disk, page + 1));
                 body.before = PAGE;
             } else if body.after > 0 {
                 body.before = std::mem::take(&mut body.after);

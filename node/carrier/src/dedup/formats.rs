@@ -13,8 +13,8 @@ pub(super) struct Body {
     pub(super) before: usize,
     pub(super) pages: usize,
     pub(super) after: usize,
-    /// In a write to a disk, the number of its first whole page there.
-    pub(super) disk_page: Option<u64>,
+    /// In a write to a disk, the number of that disk and of its first whole page there.
+    pub(super) place: Option<(u64, u64)>,
 }
 
 /// What some bytes are.
@@ -38,11 +38,7 @@ pub(super) enum Format {
     Unknown,
     /// QEMU's migration stream.
     Memory(Ram),
-    /// What an NBD client sends.
-    Disk {
-        has_written: bool,
-    },
-    /// The hypervisor crate's file transfer.
+    /// The hypervisor crate's transfer of files and disks.
     Files,
 }
 
@@ -53,7 +49,6 @@ impl Format {
             Self::Undecided => {
                 *self = match bytes.split_at(4) {
                     (b"QEVM", _) => Self::Memory(Ram::default()),
-                    (_, b"IHAVEOPT") => Self::Disk { has_written: false },
                     (_, rest) if rest.starts_with(br#"{"Ok":"#) => Self::Files,
                     _ => Self::Unknown,
                 };
@@ -61,8 +56,10 @@ impl Format {
             }
             Self::Unknown => Parsed::Header(Body { before: usize::MAX, ..Body::default() }),
             Self::Memory(ram) => ram.parse(bytes),
-            Self::Disk { has_written } => nbd_request(bytes, has_written),
-            Self::Files => file_chunk(bytes),
+            Self::Files => match file_chunk(bytes) {
+                Parsed::Other => disk_write(bytes),
+                parsed => parsed,
+            },
         }
     }
 
@@ -77,7 +74,7 @@ impl Format {
     /// Whether more pages may follow that are worth offering.
     pub(super) fn has_pages(&self) -> bool {
         match self {
-            Self::Undecided | Self::Disk { .. } | Self::Files => true,
+            Self::Undecided | Self::Files => true,
             Self::Memory(ram) => !ram.is_resending,
             Self::Unknown => false,
         }
@@ -153,50 +150,40 @@ impl Ram {
     }
 }
 
-/// A request of the NBD protocol, with the compact or the extended header: magic, flags, command, cookie, offset,
-/// length.
-fn nbd_request(bytes: &[u8], has_written: &mut bool) -> Parsed {
-    const WRITE: u64 = 1;
-    const WRITE_ZEROES: u64 = 6;
-    let header_len = match bytes {
-        [0x25, 0x60, 0x95, 0x13, ..] => 28,
-        [0x21, 0xe4, 0x1c, 0x71, ..] => 32,
-        [_, _, _, _, ..] => return Parsed::Other,
-        _ => return Parsed::Incomplete,
+/// The most data that follows one message.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// The message before data of a running guest's disk: the disk's number, an offset and a length.
+fn disk_write(bytes: &[u8]) -> Parsed {
+    let [disk, offset, length] = match numbers(bytes, br#"{"Ok":{"Pages":["#, b"]}}") {
+        Ok(numbers) => numbers,
+        Err(parsed) => return parsed,
     };
-    if bytes.len() < header_len {
-        return Parsed::Incomplete;
-    }
-    let number = |from: usize, to: usize| {
-        bytes[from..to].iter().fold(0, |number: u64, byte| number << 8 | u64::from(*byte))
-    };
-    let (offset, length) = (number(16, 24), number(24, header_len));
-    match (number(6, 8), usize::try_from(length)) {
-        (WRITE, Ok(length)) => {
-            *has_written = true;
-            let before = length.min((offset.wrapping_neg() % PAGE as u64) as usize);
-            let aligned = length - before;
-            let disk_page = Some(offset.div_ceil(PAGE as u64));
-            Parsed::Header(Body { before, pages: aligned / PAGE, after: aligned % PAGE, disk_page })
-        }
-        // QEMU first zeroes the whole disk, which saves nothing, and then each hole again.
-        (WRITE_ZEROES, _) if *has_written => Parsed::Zeros(length),
-        _ => Parsed::Header(Body::default()),
-    }
+    let length = length.min(CHUNK_BYTES as u64) as usize;
+    let before = length.min((offset.wrapping_neg() % PAGE as u64) as usize);
+    let (aligned, place) = (length - before, Some((disk, offset.div_ceil(PAGE as u64))));
+    Parsed::Header(Body { before, pages: aligned / PAGE, after: aligned % PAGE, place })
 }
 
 /// The message before a chunk of a file. The last chunk may be shorter, which misaligns the next megabyte.
 fn file_chunk(bytes: &[u8]) -> Parsed {
-    const START: &[u8] = br#"{"Ok":{"Data":"#;
-    const CHUNK_BYTES: usize = 1 << 20;
-    const MAX_DIGITS: usize = 20;
-    let Some(rest) = bytes.strip_prefix(START) else {
-        return if START.starts_with(bytes) { Parsed::Incomplete } else { Parsed::Other };
-    };
-    let digits = rest.iter().take(MAX_DIGITS).take_while(|byte| byte.is_ascii_digit()).count();
-    match &rest[digits..] {
-        b"}}" => Parsed::Header(Body { pages: CHUNK_BYTES / PAGE, ..Body::default() }),
-        b"" | b"}" => Parsed::Incomplete,
-        _ => Parsed::Other,
+    match numbers(bytes, br#"{"Ok":{"Data":"#, b"}}") {
+        Ok([_]) => Parsed::Header(Body { pages: CHUNK_BYTES / PAGE, ..Body::default() }),
+        Err(parsed) => parsed,
     }
+}
+
+/// The numbers of a message that has only those, with commas, between its `start` and its `end`.
+fn numbers<const N: usize>(bytes: &[u8], start: &[u8], end: &[u8]) -> Result<[u64; N], Parsed> {
+    const MAX_DIGITS: usize = 20;
+    let lacks = |is_prefix| if is_prefix { Parsed::Incomplete } else { Parsed::Other };
+    let rest = bytes.strip_prefix(start).ok_or_else(|| lacks(start.starts_with(bytes)))?;
+    let is_listed = |byte: &&u8| byte.is_ascii_digit() || **byte == b',';
+    let (list, rest) =
+        rest.split_at(rest.iter().take(N * (MAX_DIGITS + 1)).take_while(is_listed).count());
+    if rest != end {
+        return Err(lacks(end.starts_with(rest)));
+    }
+    let parsed = list.split(|byte| *byte == b',').map(|it| str::from_utf8(it).ok()?.parse().ok());
+    parsed.collect::<Option<Vec<u64>>>().and_then(|it| it.try_into().ok()).ok_or(Parsed::Other)
 }

@@ -72,18 +72,15 @@ fn memory(kinds: &[u8]) -> Stream {
     stream
 }
 
-/// Writes of one page each, with both kinds of header, that start 512 bytes before a page boundary.
+/// Writes of one page each, that start 512 bytes before a page boundary.
 fn disk(kinds: &[u8]) -> Stream {
     let mut stream = Stream::default();
-    stream.add(b"\0\0\0\x03IHAVEOPT\0\0\0\x0b\0\0\0\0");
+    stream.add(b"\0\0\0\x0b{\"Ok\":null}");
     for (index, &kind) in (1_u64..).zip(kinds) {
-        let (magic, length_bytes) = [(0x2560_9513_u32, 4), (0x21e4_1c71, 8)][index as usize % 2];
-        stream.add(magic.to_be_bytes()).add([0, 0, 0, if kind == 0 { 6 } else { 1 }]);
-        stream.add(index.to_be_bytes()).add((index * 8192 - 512).to_be_bytes());
-        stream.add(&5120_u64.to_be_bytes()[8 - length_bytes..]);
-        if kind == 0 {
-            stream.zero_bytes += if stream.pages.is_empty() { 0 } else { 5120 };
-        } else {
+        let (name, offset) = (if kind == 0 { "Zeros" } else { "Pages" }, index * 8192 - 512);
+        let message = format!(r#"{{"Ok":{{"{name}":[{},{offset},5120]}}}}"#, index % 2);
+        stream.add((message.len() as u32).to_be_bytes()).add(message);
+        if kind != 0 {
             stream.add([kind; 512]).add_page(kind);
             stream.add([kind; 512]);
         }

@@ -77,7 +77,7 @@ pub(super) fn connect(mv: &Arc<Move>, core: &mut Core, number: u32, channel: Cha
 }
 
 impl Move {
-    pub(super) async fn connect_to(&self, channel: &Channel) -> std::io::Result<UnixStream> {
+    async fn connect_to(&self, channel: &Channel) -> std::io::Result<UnixStream> {
         endpoint::connect(Request::Connect { move_id: self.id.clone(), channel: channel.clone() })
             .await
     }

@@ -34,10 +34,10 @@ pub(super) async fn receive(
         mv,
         number,
         writer,
-        channel,
         decoder: Decoder::default(),
         offers: Offers::new(mv.around.offers.clone()),
-        indexer: Indexer::new(mv.supply.clone(), mv.around.copied_disks.clone()),
+        indexer: channel
+            .map(|it| Indexer::new(mv.supply.clone(), mv.around.copied_disks.clone(), &mv.id, it)),
         is_closed: false,
     };
     receiver.run().await.unwrap_or_else(|error| {
@@ -50,10 +50,9 @@ struct Receiver<'a> {
     mv: &'a Move,
     number: u32,
     writer: OwnedWriteHalf,
-    channel: Option<&'a Channel>,
     decoder: Decoder,
     offers: Offers,
-    indexer: Indexer,
+    indexer: Option<Indexer>,
     /// The local socket takes no more, so the peer's bytes are dropped. The other direction still runs to its end.
     is_closed: bool,
 }
@@ -86,7 +85,11 @@ impl Receiver<'_> {
 
     async fn answer_offers(&mut self, has_patch: bool) -> io::Result<()> {
         while let Some(offer) = self.offers.next_due(&self.mv.around.cache, has_patch) {
-            let supplied = self.mv.supply.read(&offer.missing, self.indexer.is_disk()).await;
+            let supplied = self
+                .mv
+                .supply
+                .read(&offer.missing, self.indexer.as_ref().is_some_and(Indexer::has_files))
+                .await;
             let frame = self.offers.answer(offer, &supplied);
             self.decoder.supply(supplied);
             self.decode(frame).await?;
@@ -104,8 +107,8 @@ impl Receiver<'_> {
             }
             Decoded::Block(bytes) => {
                 let offered = if is_patch { self.offers.complete() } else { Vec::new() };
-                if let Some(channel) = self.channel {
-                    self.indexer.note(&bytes, &offered, mv.connect_to(channel)).await;
+                if let Some(indexer) = &mut self.indexer {
+                    indexer.note(&bytes, &offered);
                 }
                 self.is_closed =
                     self.is_closed || write(mv, &mut self.writer, &bytes).await.is_err();

@@ -4,7 +4,7 @@
 //! move draw on one pool, and each always keeps a floor: so memory is bounded, and one that is never drained
 //! does not stop the others.
 //!
-//! Credit cannot be taken back, and a disk's mirror keeps its credit once it is idle. So the pool counts the bytes that wait
+//! Credit cannot be taken back, and a disk's copy keeps its credit once it is idle. So the pool counts the bytes that wait
 //! here against its windows, and unused credit only against a far higher limit.
 
 use std::collections::VecDeque;
@@ -172,10 +172,10 @@ mod tests {
     }
 
     #[test]
-    fn idle_mirrors_leave_the_memory_its_window() {
+    fn idle_disks_leave_the_memory_its_window() {
         let mut pool = Pool::default();
         pool.set_window(5 * CEILING);
-        let _mirrors = [(); 3].map(|()| drained(&mut pool));
+        let _disks = [(); 3].map(|()| drained(&mut pool));
         pool.set_window(CEILING);
         let memory = drained(&mut pool);
         assert_eq!(memory.limit - memory.consumed, CEILING);

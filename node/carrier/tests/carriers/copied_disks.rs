@@ -23,12 +23,13 @@ enum Export {
     HasOtherData,
 }
 
-/// An NBD client's bytes for a disk whose page `n` is the noise of seed `n`.
-fn mirror(pages: u64) -> Vec<u8> {
-    let mut stream = b"\0\0\0\x03IHAVEOPT\0\0\0\x07\0\0\0\x09\0\0\0\x03vda\0\0".to_vec();
+/// The first pass through disk 3, whose page `n` is the noise of seed `n`.
+fn pass(pages: u64) -> Vec<u8> {
+    let mut stream = b"\0\0\0\x0b{\"Ok\":null}".to_vec();
     for first in (0..pages).step_by(256) {
-        stream.extend([0x2560_9513_0000_0001, 7, first << 12].map(u64::to_be_bytes).concat());
-        stream.extend((256 * PAGE as u32).to_be_bytes());
+        let message = format!(r#"{{"Ok":{{"Pages":[3,{},{}]}}}}"#, first << 12, 256 * PAGE);
+        stream.extend((message.len() as u32).to_be_bytes());
+        stream.extend(message.bytes());
         (first..first + 256).for_each(|page| stream.extend(noise(page, PAGE)));
     }
     stream
@@ -37,9 +38,9 @@ fn mirror(pages: u64) -> Vec<u8> {
 /// Serves reads until the client closes its connection.
 async fn serve(mut client: UnixStream, pages: u64, export: Export) -> io::Result<()> {
     client.write_all(b"NBDMAGICIHAVEOPT\0\x03").await?;
-    let mut option = [0; 23];
+    let mut option = [0; 20];
     client.read_exact(&mut option).await?;
-    assert_eq!(option, *b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\x03vda");
+    assert_eq!(option, *b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\0");
     client.write_all(&[&(pages << 12).to_be_bytes()[..], &[0, 1]].concat()).await?;
     loop {
         assert_eq!(client.read_u64().await?, 0x2560_9513_0000_0000, "it only reads");
@@ -58,16 +59,16 @@ async fn serve(mut client: UnixStream, pages: u64, export: Export) -> io::Result
     }
 }
 
-/// Copies a disk. Returns the mirror's open connection, and the task that serves the carrier's reads.
+/// Copies a disk. Returns its open connection, and the task that serves the carrier's reads.
 async fn copy_disk(
     world: &World,
     pages: u64,
     export: Export,
 ) -> ((UnixStream, UnixStream), JoinHandle<io::Result<()>>) {
-    let disks = world.hypervisor("disks");
-    let (mut near, mut far) = world.connect("disks", &disks).await;
+    let disks = world.hypervisor("files3");
+    let (mut near, mut far) = world.connect("files", &world.hypervisor("files")).await;
     let server = tokio::spawn(async move { serve(disks.accept().await?.0, pages, export).await });
-    let bytes = mirror(pages);
+    let bytes = pass(pages);
     let mut arrived = vec![0; bytes.len()];
     let copy = async { tokio::try_join!(near.write_all(&bytes), far.read_exact(&mut arrived)) };
     soon("the disk arrives", copy).await.expect("it is copied");
@@ -80,10 +81,10 @@ async fn saved_pages(disk_pages: u64, cached: impl Iterator<Item = u64>, export:
     let world = world().await;
     // Too little for one segment of the cache, so the index has only its least size.
     world.to.set_cache_limit(4096).await.expect("set");
-    world.agree(MOVE, &["disks", "memory"], 1).await;
+    world.agree(MOVE, &["files", "memory"], 1).await;
     world.from.deduplicate(MOVE).await.expect("allowed");
     world.share(30_000_000, FOR_EVER).await;
-    let (_mirror, _server) = copy_disk(&world, disk_pages, export).await;
+    let (_copy, _server) = copy_disk(&world, disk_pages, export).await;
     // The memory then lasts for seconds, so a read that is late on a busy machine loses little.
     world.share(2_000_000, FOR_EVER).await;
     let ends = world.connect("memory", &world.hypervisor("memory")).await;
@@ -111,13 +112,19 @@ async fn a_faulty_export_only_costs_savings() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_second_connection_ends_with_the_mirror() {
+async fn the_second_connection_ends_with_the_copy() {
     let world = world().await;
-    world.agree(MOVE, &["disks"], 1).await;
+    world.agree(MOVE, &["files", "memory"], 1).await;
     world.from.deduplicate(MOVE).await.expect("allowed");
-    let (mirror, server) = copy_disk(&world, 2048, Export::Works).await;
+    world.to.set_cache_limit(4096).await.expect("set");
+    let (copy, server) = copy_disk(&world, 2048, Export::Works).await;
+    let (mut near, mut far) = world.connect("memory", &world.hypervisor("memory")).await;
+    let memory = guest(0..256);
+    let mut arrived = vec![0; memory.len()];
+    let sent = async { tokio::try_join!(near.write_all(&memory), far.read_exact(&mut arrived)) };
+    soon("the memory arrives", sent).await.expect("it is sent");
     assert!(!server.is_finished());
-    drop(mirror);
+    drop(copy);
     let end = soon("the carrier disconnects", server).await.expect("it only reads");
     assert_eq!(end.expect_err("it is closed").kind(), io::ErrorKind::UnexpectedEof);
 }

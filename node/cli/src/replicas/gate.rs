@@ -102,7 +102,11 @@ async fn prepare(domain: &Domain, xml: &str, config: Option<&Path>) -> Result<()
                 return Err(refusal(domain, "start here", &why));
             }
             gate.remove_bitmaps(xml, true);
-            return Ok(());
+            return gate.note_start(domain).map_err(|error| {
+                gate.end_start(domain);
+                let why = format!("its start cannot be recorded: {error}; repair state_dir");
+                refusal(domain, "start here", &why)
+            });
         }
         Ok(Some(fence)) => fence_trouble(&domain.name, &fence).into(),
         Err(error) => problem!(

@@ -66,7 +66,7 @@ pub(super) fn check(
         .unwrap_or_else(|| PathBuf::from("/run/lifeboat"));
     let hypervisor = check_hypervisor(raw.hypervisor, &run_dir, problems);
     let access;
-    (access, storage.confinement) = raw.access.check(&known, hypervisor.direct, problems);
+    (access, storage.confinement) = raw.access.check(&known, problems);
     let config = Config {
         file: path.to_owned(),
         key_file: optional(raw.key_file, problems, parse_path)
@@ -137,11 +137,9 @@ fn check_hypervisor(
         });
         HypervisorKind::Libvirt { uri: uri.unwrap_or_else(|| "qemu:///system".to_owned()) }
     };
-    HypervisorConfig {
-        kind,
-        copy_storage: copy_storage(raw.copy_storage, problems),
-        direct: flag(raw.direct, problems),
-    }
+    // It has no effect, but configuration files of earlier releases have it.
+    flag(raw.direct, problems);
+    HypervisorConfig { kind, copy_storage: copy_storage(raw.copy_storage, problems) }
 }
 
 fn check_host(raw: RawHost, problems: &mut Problems) -> HostConfig {

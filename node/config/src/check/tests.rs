@@ -73,7 +73,7 @@ fn every_key_is_read() {
     assert_eq!(config.timing.lease, Duration::from_secs(4));
     assert_eq!(config.links[0].ceiling, Some(Rate::from_bits_per_sec(400_000_000)));
     assert_eq!(config.links[0].reserve.get(), 25);
-    assert!(config.hypervisor.copy_storage && config.hypervisor.direct);
+    assert!(config.hypervisor.copy_storage);
 }
 
 #[test]

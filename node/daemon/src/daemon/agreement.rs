@@ -41,7 +41,6 @@ fn shared_settings(config: &Config, directory: &Directory) -> Vec<(String, Strin
         ("dead_after".to_owned(), format!("{}ms", timing.dead_after.as_millis())),
         ("lease".to_owned(), format!("{}ms", timing.lease.as_millis())),
         ("copy_storage".to_owned(), hypervisor.copy_storage.to_string()),
-        ("direct".to_owned(), hypervisor.direct.to_string()),
     ];
     let keys = config.nodes.iter().map(|it| (format!("{KEY_OF}{}", it.name), it.peer.to_string()));
     all.extend(keys);

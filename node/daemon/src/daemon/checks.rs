@@ -212,9 +212,8 @@ impl Checks {
             }
             Finished::Link(inquiry) => self.links.apply(node, &self.client, inquiry),
             Finished::Survey(survey, purpose, promise) => {
-                let is_direct = self.client.config().hypervisor.direct;
                 let answer: Answer = match purpose {
-                    Purpose::Doctor => survey.into_diagnosis(node, is_direct).into(),
+                    Purpose::Doctor => survey.into_diagnosis(node).into(),
                     Purpose::Escapes => survey.into_escapes(node).into(),
                     Purpose::QuickPlan | Purpose::FullPlan => survey.into_plan(node).into(),
                 };

@@ -1,8 +1,8 @@
 //! Takes the daemon through a shutdown of its host. A restart of the daemon does not wait for any of this.
 //!
-//! 1. While the guests run, restart migrations finish and each protected VM gets a round. `lifeboat-shutdown.service`
-//!    waits for that.
-//! 2. libvirt stops the guests, for as long as that takes. No migration begins any more.
+//! 1. While the guests run, migrations finish if they can, and each protected VM gets a round. The other live
+//!    migrations are then aborted, and none begins any more. `lifeboat-shutdown.service` waits for all that.
+//! 2. libvirt stops the guests, for as long as that takes.
 //! 3. The daemon is told to stop, and does so after the final rounds.
 
 use std::{collections::BTreeSet, time::Duration};
@@ -23,6 +23,8 @@ use crate::{
 
 /// The time for the power rule to start its evacuation, and for the scheduler to choose restarts.
 const RESTARTS_CHOSEN_WITHIN: Duration = Duration::from_secs(8);
+/// How long an abort, a switchover or a post-copy may keep libvirt from stopping the guests.
+const RELEASED_WITHIN: Duration = Duration::from_secs(30);
 /// What the daemon needs afterwards.
 const STOPS_WITHIN: Duration = Duration::from_secs(90);
 
@@ -31,6 +33,8 @@ pub(super) struct HostShutdown {
     longest: Duration,
     /// The VMs that have been chosen for a restart at any time during the shutdown.
     chosen: BTreeSet<VmId>,
+    /// When the migrations were aborted.
+    closed_at: Option<Instant>,
     /// Whether the first step is over.
     is_prepared: watch::Sender<bool>,
     /// When the daemon was told to stop.
@@ -70,7 +74,7 @@ impl Daemon {
         }
         let shutdown = self.begin_host_shutdown();
         shutdown.signalled_at = Some(Instant::now());
-        let extension = (shutdown.longest + STOPS_WITHIN).as_micros();
+        let extension = (shutdown.longest + RELEASED_WITHIN + STOPS_WITHIN).as_micros();
         // Without systemd there is nobody to tell.
         let _ = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(
             u32::try_from(extension).unwrap_or(u32::MAX),
@@ -85,10 +89,19 @@ impl Daemon {
         }
         let Some(shutdown) = &mut self.host_shutdown else { return false };
         if !*shutdown.is_prepared.borrow() {
-            if !shutdown.may_go_on(&self.node, self.standby.awaits_rounds(&self.node)) {
+            if shutdown.closed_at.is_none()
+                && !shutdown.may_go_on(&self.node, self.standby.awaits_rounds(&self.node))
+            {
                 return false;
             }
             self.node.close_for_shutdown();
+            let closed_at = *shutdown.closed_at.get_or_insert_with(Instant::now);
+            if self.node.departures().all().any(Departure::holds_guest) {
+                if closed_at.elapsed() < RELEASED_WITHIN {
+                    return false;
+                }
+                warn!("a migration has not ended, so its guest may not be stopped cleanly");
+            }
             shutdown.is_prepared.send_replace(true);
         }
         let Some(deadline) = shutdown.signalled_at.map(|it| it + shutdown.longest) else {
@@ -118,6 +131,7 @@ impl HostShutdown {
             began: Instant::now(),
             longest,
             chosen: BTreeSet::new(),
+            closed_at: None,
             is_prepared: watch::Sender::default(),
             signalled_at: None,
             final_rounds: None,
@@ -140,6 +154,10 @@ impl HostShutdown {
         let waits = self.awaits_restart(node)
             || awaits_rounds
             || node.departures().all().any(Departure::is_restart)
+            || node.has_migration_ending_within(
+                clock::now(),
+                self.longest.saturating_sub(self.began.elapsed()),
+            )
             || may_restart && self.began.elapsed() < RESTARTS_CHOSEN_WITHIN;
         let is_late = waits && self.began.elapsed() >= self.longest;
         if is_late {

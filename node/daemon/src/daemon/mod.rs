@@ -476,8 +476,8 @@ impl Daemon {
 
     /// Passes on what the carrier has saved in a migration, and returns its wire bytes. `None` if it does not carry it.
     fn count(&mut self, id: MoveId, status: &Status, usage: &Usage) -> Option<u64> {
-        let (name, direct) = (id.to_string(), self.config.hypervisor.direct);
-        let counted = status.moves.iter().find(|one| !direct && one.move_id == name)?;
+        let name = id.to_string();
+        let counted = status.moves.iter().find(|one| one.move_id == name)?;
         if let Some(it) = usage.savings.get(&name) {
             let savings = Savings::new(it.zero_bytes, it.deduplicated_bytes, it.compressed_bytes);
             self.node.count_savings(id, savings);
@@ -488,7 +488,6 @@ impl Daemon {
 
     /// Passes on the carrier's counters for each outgoing migration, and asks the hypervisor for its own.
     fn poll_progress(&mut self, status: &Status, usage: &Usage) {
-        let direct = self.config.hypervisor.direct;
         let under_way = self.node.departures().all().filter(|departure| departure.begun());
         let under_way = under_way.map(|one| {
             let pause = Pause { longest_ms: one.last_pages_ms(), escalated: one.is_escalated() };
@@ -501,8 +500,8 @@ impl Daemon {
                 self.handle(Input::Departure(id, DepartureEvent::Sent(wire)));
             }
             let share = self.granted_rate(id);
-            // Somewhat more than the carrier takes, which holds the move back; without it this is what does.
-            let most = if direct { share } else { share + share / 4 };
+            // Somewhat more than the carrier takes, which holds the move back.
+            let most = share + share / 4;
             self.hypervisor.ask_progress(Asked {
                 id,
                 wire,

@@ -1,7 +1,7 @@
 //! Hands each output of the protocol to the driver that carries it out.
 
 use lifeboat_carrier::SetShare;
-use lifeboat_protocol::{LinkId, MoveId, Output, departures::Departure, message::Stage};
+use lifeboat_protocol::{LinkId, MoveId, Output, departures::Departure};
 use tracing::trace;
 
 use super::Daemon;
@@ -68,10 +68,10 @@ impl Daemon {
             Output::BeginMove { id, vm, to, max_downtime_ms } => {
                 let link = self.node.departures().get(id.vm).map(|one| one.link);
                 let capacity = link.map_or(0, |link| self.node.proven_rate(link, to).0);
-                let (vm, to) = (Box::new(vm), self.peers.endpoint(to));
+                let vm = Box::new(vm);
                 let trusted = link.map_or(0, |link| self.node.trusted_rate(clock::now(), link).0);
                 let rate = self.granted_rate(id).min(trusted.max(GRAIN));
-                let task = Task::Begin { id, vm, to, rate, capacity, max_downtime_ms };
+                let task = Task::Begin { id, vm, rate, capacity, max_downtime_ms };
                 self.hypervisor.submit(id.vm, task);
             }
             Output::SetWeight { id, weight } => {
@@ -115,22 +115,9 @@ impl Daemon {
     }
 
     /// The share of this host on the link of a move, in bytes per second, which the carrier divides among
-    /// all moves. Without it each gets its part by weight, in the whole MiB that a hypervisor can be limited to.
+    /// all moves.
     pub(super) fn granted_rate(&self, id: MoveId) -> u64 {
-        let now = clock::now();
-        let departures = self.node.departures();
-        let Some(link) = departures.get(id.vm).map(|departure| departure.link) else { return 0 };
-        let share = self.node.share(now, link).0;
-        if !self.config.hypervisor.direct {
-            return share;
-        }
-        let sends = |one: &&Departure| {
-            one.link == link && matches!(one.stage(), Some(Stage::Moving | Stage::Switching))
-        };
-        let weigh = |one: &Departure| u64::from(one.weight.max(1));
-        let all: u64 = departures.all().filter(sends).map(weigh).sum();
-        let own = departures.get(id.vm).map_or(1, weigh);
-        let part = share.saturating_mul(own) / all.max(own);
-        (part - part % GRAIN).max(GRAIN)
+        let departure = self.node.departures().get(id.vm);
+        departure.map_or(0, |it| self.node.share(clock::now(), it.link).0)
     }
 }

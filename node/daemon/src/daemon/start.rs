@@ -9,9 +9,7 @@ use std::{
 use anyhow::Context;
 use lifeboat_carrier::attainable_window_bytes;
 use lifeboat_protocol::{
-    Config as Timers, Directory, Node, NodeId,
-    directory::{DEFAULT_WINDOW, LinkSpec},
-    units::BytesPerSec,
+    Config as Timers, Directory, Node, NodeId, directory::LinkSpec, units::BytesPerSec,
 };
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -32,7 +30,7 @@ use super::{
     watchdog::Watchdog,
 };
 use crate::{
-    config::{Config, LinkConfig, Source},
+    config::{Config, Source},
     control::{ControlError, ControlServer, read_only_socket},
     drivers::{
         background::Background,
@@ -205,10 +203,7 @@ pub(crate) fn timers(config: &Config) -> Timers {
 pub(crate) fn directory(config: &Config) -> Result<Directory, String> {
     let nodes: Vec<(String, String)> =
         config.nodes.iter().map(|node| (node.name.clone(), node.site.clone())).collect();
-    // Without the carriers nobody measures what a link carries: what is configured as the most has to do.
-    let configured =
-        |link: &LinkConfig| link.initial.or(link.ceiling.filter(|_| config.hypervisor.direct));
-    let window = if config.hypervisor.direct { DEFAULT_WINDOW } else { attainable_window_bytes() };
+    let window = attainable_window_bytes();
     let links: Vec<LinkSpec> = config
         .links
         .iter()
@@ -216,7 +211,7 @@ pub(crate) fn directory(config: &Config) -> Result<Directory, String> {
             from: link.from.clone(),
             to: link.to.clone(),
             ceiling: link.ceiling.map(|rate| BytesPerSec(rate.bytes_per_sec())),
-            initial: configured(link).map(|rate| BytesPerSec(rate.bytes_per_sec())),
+            initial: link.initial.map(|rate| BytesPerSec(rate.bytes_per_sec())),
             reserve_permille: link.reserve.get(),
             window,
         })
@@ -253,19 +248,15 @@ mod tests {
 
     #[test]
     fn configured_and_implied_links_have_the_same_window() {
-        for (direct, window) in [(false, attainable_window_bytes()), (true, DEFAULT_WINDOW)] {
-            let mut text = format!(
-                "name = 'a1'\nhypervisor.direct = {direct}\n[[link]]\nfrom = 'a'\nto = 'b'\n"
+        let mut text = String::from("name = 'a1'\n[[link]]\nfrom = 'a'\nto = 'b'\n");
+        for (site, port) in [("a", 1), ("b", 2)] {
+            let peer = libp2p::PeerId::random();
+            text += &format!(
+                "[[node]]\nname = '{site}1'\nsite = '{site}'\npeer = '{peer}'\naddress = '10.0.0.1:{port}'\n"
             );
-            for (site, port) in [("a", 1), ("b", 2)] {
-                let peer = libp2p::PeerId::random();
-                text += &format!(
-                    "[[node]]\nname = '{site}1'\nsite = '{site}'\npeer = '{peer}'\naddress = '10.0.0.1:{port}'\n"
-                );
-            }
-            let directory = directory(&Config::parse(Path::new("x"), &text).unwrap()).unwrap();
-            let windows: Vec<_> = directory.links().map(|(_, link)| link.window).collect();
-            assert_eq!(windows, [window; 2]);
         }
+        let directory = directory(&Config::parse(Path::new("x"), &text).unwrap()).unwrap();
+        let windows: Vec<_> = directory.links().map(|(_, link)| link.window).collect();
+        assert_eq!(windows, [attainable_window_bytes(); 2]);
     }
 }

@@ -196,10 +196,9 @@ impl Survey {
         }
     }
 
-    pub(super) fn into_diagnosis(mut self, node: &Node, is_direct: bool) -> Diagnosis {
+    pub(super) fn into_diagnosis(mut self, node: &Node) -> Diagnosis {
         self.check_power(node);
-        let (plan, links) =
-            (self.outlook(node, &self.terms, None).plan, self.links(node, is_direct));
+        let (plan, links) = (self.outlook(node, &self.terms, None).plan, self.links(node));
         let obstacles: Vec<Vec<String>> =
             plan.vms.iter().map(|one| one.vm.obstacles.clone()).collect();
         let checked = with_checks(node, plan, self.vms);
@@ -224,7 +223,7 @@ impl Survey {
     }
 
     /// The links that the terms would use, by name.
-    fn links(&self, node: &Node, is_direct: bool) -> Vec<LinkHealth> {
+    fn links(&self, node: &Node) -> Vec<LinkHealth> {
         let (directory, terms) = (node.directory(), &self.terms);
         let is_source = |site: SiteId| {
             terms.from_sites.contains(&site)
@@ -236,7 +235,7 @@ impl Survey {
             let link = directory.link(view.id)?;
             let is_used = is_source(link.from) && link.to.iter().any(|to| terms.to.contains(to));
             let from = directory.site_name(link.from);
-            is_used.then(|| LinkHealth::of(link_info(view), &from, is_direct))
+            is_used.then(|| LinkHealth::of(link_info(view), &from))
         });
         used.collect()
     }

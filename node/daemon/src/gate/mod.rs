@@ -54,6 +54,13 @@ impl Gate {
         let _ = optional::remove_bitmaps(&self.state_dir, definition, is_starting);
     }
 
+    /// Records that the VM is about to run. It must not start if this fails.
+    pub fn note_start(&self, domain: &Domain) -> io::Result<()> {
+        domain.id.map_or(Ok(()), |vm| {
+            optional::note_start(&self.state_dir, lifeboat_hypervisor::VmId(vm.0))
+        })
+    }
+
     /// Why the VM's disks are not fit for a start from this definition.
     pub fn check_disks(&self, definition: &str) -> Option<String> {
         optional::check_start(&self.state_dir, definition)

@@ -6,7 +6,6 @@ use lifeboat_hypervisor::{VmId, inheritance::Rule, points::Points};
 
 use super::Replication;
 use crate::{
-    config::Config,
     drivers::{
         hypervisor::convert,
         lock,
@@ -32,7 +31,7 @@ impl Replication {
         files::blocking(move || notes.set_test(vm, test)).await
     }
 
-    pub(crate) async fn report(&self, config: &Config) -> Result<Report, RequestError> {
+    pub(crate) async fn report(&self) -> Result<Report, RequestError> {
         let (local, notes) = (&self.local, Arc::clone(&self.notes));
         let (tests, unprotected) =
             files::blocking(move || Ok((notes.tests(), notes.unprotected()))).await?;
@@ -51,7 +50,6 @@ impl Replication {
             keeps: self.definitions.hosts().await?,
             holdings: local.hypervisor.points().map(Points::holdings),
             knows_all_terms: true,
-            mirrors_volumes: !config.hypervisor.direct,
             tests,
             unprotected,
             protects_all: rule.to.is_some(),

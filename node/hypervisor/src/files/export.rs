@@ -12,6 +12,7 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use serde_json::{Value, json};
 
 use super::{
     at,
@@ -61,8 +62,20 @@ impl Export {
             let file = file.to_string_lossy().replace(',', ",,");
             format!("{key}driver={format},{key}file.driver={driver},{key}file.filename={file}")
         });
-        Self::start(sockets, Vec::from_iter(layers).join(","), None, mode)
+        Self::with_options(sockets, Vec::from_iter(layers).join(","), None, mode)
             .map_err(at(&chain[0].file))
+    }
+
+    /// Opens an image for writing, at a `socket` that takes a second client. With `is_alone`, it reads as zeros where it
+    /// would show its backing image, which need not exist.
+    pub(crate) fn serve(socket: &Path, image: &Layer, is_alone: bool) -> io::Result<Self> {
+        let file = json!({ "driver": image::protocol(&image.file), "filename": image.file });
+        let mut options = json!({ "driver": image.format, "file": file });
+        if is_alone && image.format == "qcow2" {
+            options["backing"] = Value::Null;
+        }
+        let arguments = ["--shared=2".into(), format!("json:{options}")];
+        Self::start(socket, &arguments, false, Mode::Write).map_err(at(&image.file))
     }
 
     /// For storage that may never answer. `options` describe the image, and `arguments` are for `qemu-nbd`.
@@ -72,10 +85,10 @@ impl Export {
         arguments: &[String],
         mode: Mode<'_>,
     ) -> io::Result<Self> {
-        Self::start(sockets, options.into(), Some(arguments), mode)
+        Self::with_options(sockets, options.into(), Some(arguments), mode)
     }
 
-    fn start(
+    fn with_options(
         sockets: &Path,
         mut options: String,
         remote: Option<&[String]>,
@@ -85,11 +98,24 @@ impl Export {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(sockets).map_err(at(sockets))?;
         let socket =
             sockets.join(format!("{}-{}", std::process::id(), OPENED.fetch_add(1, Relaxed)));
-        super::if_present(fs::remove_file(&socket))?;
+        if let Mode::Read(_) = mode {
+            options += ",force-share=on";
+        }
+        let arguments = [remote.unwrap_or_default(), &["--image-opts".into(), options]].concat();
+        Self::start(&socket, &arguments, remote.is_some(), mode)
+    }
+
+    /// The last of the `arguments` names the image.
+    fn start(
+        socket: &Path,
+        arguments: &[String],
+        is_remote: bool,
+        mode: Mode<'_>,
+    ) -> io::Result<Self> {
+        super::if_present(fs::remove_file(socket))?;
         let mut command = Command::new("qemu-nbd");
         let context = match mode {
             Mode::Read(context) => {
-                options += ",force-share=on";
                 command.arg("--read-only");
                 context
             }
@@ -101,19 +127,18 @@ impl Export {
         if let Context::Dirty(bitmap) = context {
             command.arg(format!("--bitmap={bitmap}"));
         }
-        command.args(remote.unwrap_or_default());
-        command.arg("--socket").arg(&socket).args(["--image-opts", &options]);
+        command.arg("--socket").arg(socket).args(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         // SAFETY: between fork and exec this makes one system call, and neither allocates nor locks.
         unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?)) };
         let process = command.spawn().map_err(at(Path::new("qemu-nbd")))?;
-        let mut server = Server { process, is_remote: remote.is_some() };
-        let open = |stream| match remote {
-            Some(_) => Nbd::open_within(stream, "", context, REMOTE_OPENS_WITHIN),
-            None => Nbd::open(stream, "", context),
+        let mut server = Server { process, is_remote };
+        let open = |stream| match is_remote {
+            true => Nbd::open_within(stream, "", context, REMOTE_OPENS_WITHIN),
+            false => Nbd::open(stream, "", context),
         };
         // It listens before it opens the image, so a failure may show in either step.
-        match server.connect(&socket).and_then(open) {
+        match server.connect(socket).and_then(open) {
             Ok(nbd) => Ok(Self { nbd, _server: server }),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 Err(io::Error::new(io::ErrorKind::TimedOut, "its storage does not answer"))

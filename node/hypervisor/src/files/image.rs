@@ -34,7 +34,7 @@ pub(crate) struct Qcow2 {
     pub(crate) data_file: Option<String>,
     pub(crate) encrypted: bool,
     pub(crate) snapshots: u64,
-    cluster_size: u64,
+    pub(crate) cluster_size: u64,
     extended_l2: bool,
 }
 
@@ -110,6 +110,12 @@ impl Qcow2 {
         let name = self.backing_file.as_deref()?;
         let is_url = name.split('/').next().is_some_and(|start| start.contains(':'));
         (!is_url).then(|| paths::normalize(&paths::directory(path).join(name)))
+    }
+
+    /// Whether this is what [`Self::create_empty`] makes of another header, whichever backing file it names.
+    pub(crate) fn is_copy_of(&self, other: &Self) -> bool {
+        let geometry = |it: &Self| (it.virtual_size, it.cluster_size, it.extended_l2);
+        geometry(self) == geometry(other) && self.data_file.is_none() && !self.encrypted
     }
 
     /// Makes `path` an empty image of the same geometry, without a backing file.

@@ -4,14 +4,14 @@ use std::{
     fs::File,
     io::{self, Write},
     net::Shutdown,
-    os::unix::net::UnixStream,
+    os::{fd::AsRawFd, unix::net::UnixStream},
     sync::LazyLock,
     thread,
 };
 
 use lifeboat_replica::{
     blocks::{self, Ledger},
-    live::Layer,
+    live,
     position::Position,
 };
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -19,15 +19,13 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use super::{
     confine::{filter, permit::Permit, rpc},
     needs::{references, rewrite::Rewrite},
-    replicas::interim::Message,
 };
 use crate::files::{
     channel::FileChannel,
     copy,
     export::{Export, Mode},
     image::Qcow2,
-    instant, save,
-    scratch::ScratchFile,
+    save,
 };
 
 static PERMIT: LazyLock<Permit> = LazyLock::new(|| {
@@ -77,7 +75,7 @@ pub(crate) fn image_headers(bytes: &[u8]) {
     drop(save::read(bytes));
 }
 
-/// The first byte chooses a file copy, an interim recovery point or a round.
+/// The first byte chooses a file copy, a batch or a round.
 pub(crate) fn file_transfer(bytes: &[u8]) -> io::Result<()> {
     let Some((kind, bytes)) = bytes.split_first() else { return Ok(()) };
     let (own, mut peer) = UnixStream::pair()?;
@@ -86,41 +84,18 @@ pub(crate) fn file_transfer(bytes: &[u8]) -> io::Result<()> {
     let channel = FileChannel::new(own);
     match kind {
         b'c' => copy::receive(&channel, &in_memory(&[1; 100]), 100, None).map(drop),
-        b'i' => {
-            let overlay = std::env::temp_dir().join("overlay");
-            match channel.receive()? {
-                Message::Probe => Ok(()),
-                Message::Changes(all) => all.iter().try_for_each(|extents| {
-                    let mut layer = Layer::new(ScratchFile::beside(&overlay, 0)?, 1 << 20);
-                    extents.check(layer.size())?;
-                    layer.receive(extents, |bytes| channel.receive_bytes(bytes))
-                }),
-                Message::Files(patch) => {
-                    let copies = [instant::Copy::beside(&overlay)?];
-                    patch.check(copies.len())?;
-                    patch.receive(&copies, |bytes| channel.receive_bytes(bytes))?;
-                    patch.apply(&copies)
-                }
-            }
-        }
-        b'r' => {
+        b'i' | b'r' => {
             let (directory, file) = (std::env::temp_dir(), in_memory(&[1; 8192]));
-            let path = format!(
-                "/proc/{}/fd/{}",
-                std::process::id(),
-                std::os::fd::AsRawFd::as_raw_fd(&file)
-            );
-            blocks::receive(
-                &channel,
-                &mut Export::open(
-                    &directory.join("lifeboat-fuzz"),
-                    path.as_ref(),
-                    "raw",
-                    Mode::Write,
-                )?
-                .nbd,
-                &mut Unlimited,
-            )
+            let path = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
+            let sockets = directory.join("lifeboat-fuzz");
+            let mut export = Export::open(&sockets, path.as_ref(), "raw", Mode::Write)?;
+            if *kind == b'r' {
+                return blocks::receive(&channel, &mut export.nbd, &mut Unlimited);
+            }
+            let mut bytes = Vec::new();
+            loop {
+                live::receive(&channel, &mut bytes)?.apply(&bytes, &mut export.nbd)?;
+            }
         }
         _ => Ok(()),
     }

@@ -12,24 +12,21 @@
 //!   has, [`look`](crate::Hypervisor::look) does not say what came of it.
 //! - *Durable before acknowledged*: what a VM needs for its next boot is synced before a call reports it: see `durable`.
 //! - *A VM leaves with everything it needs, or not at all*: `needs` describes it, the destination decides in
-//!   `admission`, and `transfer` copies what libvirt does not.
+//!   `admission`, and `transfer` copies its files and disks. libvirt migrates only its memory.
 //!
-//! It reaches the destination only over the sockets that the carrier listens on; libvirtd may also use the address of
-//! a direct migration.
+//! It reaches the destination only over the sockets that the carrier listens on.
 //!
 //! What an operator should know:
 //! - Autostart is off while a VM moves: see `autostart`.
-//! - With the carrier, libvirt's own keepalive between the hosts must outlast every outage that
+//! - libvirt's own keepalive between the hosts must outlast every outage that
 //!   the carrier bridges: set `keepalive_interval` and `keepalive_count` to e.g. 30 and 10 in
-//!   `qemu.conf` (source) and `libvirtd.conf` (destination). For direct migrations 1 and 3 suit.
+//!   `qemu.conf` (source) and `libvirtd.conf` (destination).
 //! - QEMU binds sockets in the directory of the channels at the destination: the driver asks
 //!   libvirt which user QEMU runs as, and lets its group create sockets there.
 //! - A migration that is given up before the destination's libvirt has answered ends only when
 //!   the carrier closes the sockets.
-//! - Post-copy needs the carrier, storage that both sites see, and a QEMU at the destination that may handle its
+//! - Post-copy needs storage that both sites see, and a QEMU at the destination that may handle its
 //!   own page faults (`vm.unprivileged_userfaultfd = 1`, or access to `/dev/userfaultfd`).
-//! - A direct migration is limited by libvirt in whole MiB per second, rounded down, at least 1;
-//!   the limit does not hold for the switchover.
 
 mod activity;
 mod admission;
@@ -84,7 +81,11 @@ use crate::{
 pub use self::{
     config::{LibvirtConfig, Storage},
     confine::filter::filter_migration,
-    replicas::{local_disks::written_disks, tracking::remove_bitmaps, unmerged::check_start},
+    replicas::{
+        local_disks::written_disks,
+        tracking::{note_start, remove_bitmaps},
+        unmerged::check_start,
+    },
 };
 
 /// The driver. Reconnects by itself; calls made while libvirtd is away fail at once.
@@ -236,12 +237,12 @@ impl Hypervisor for LibvirtHypervisor {
         self.migrations.is_leaving(vm).await
     }
 
-    fn source_channels(&self, directory: &Path, vm: VmId, copy_storage: bool) -> Vec<Channel> {
-        sockets::at_source(directory, vm, copy_storage)
+    fn source_channels(&self, directory: &Path, vm: VmId, _: bool) -> Vec<Channel> {
+        sockets::at_source(directory, vm)
     }
 
-    fn destination_channels(&self, directory: &Path, vm: VmId, copy_storage: bool) -> Vec<Channel> {
-        sockets::at_destination(&self.host.config.socket, directory, vm, copy_storage)
+    fn destination_channels(&self, directory: &Path, vm: VmId, _: bool) -> Vec<Channel> {
+        sockets::at_destination(&self.host.config.socket, directory, vm)
     }
 
     async fn prepare_arrival(&self, vm: VmId, channels: &[Channel]) -> Result<(), HypervisorError> {

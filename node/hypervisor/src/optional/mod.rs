@@ -8,7 +8,7 @@ mod build;
 
 use std::{io, os::unix::net::UnixStream, path::Path, sync::Arc};
 
-pub use self::build::{check_start, libvirt, remove_bitmaps, written_disks};
+pub use self::build::{check_start, libvirt, note_start, remove_bitmaps, written_disks};
 use crate::{Hypervisor, VmId, preflight::Settings, withdrawal::Withdrawal};
 
 /// Whether this build has the libvirt driver.

@@ -3,7 +3,7 @@
 use std::{io, os::unix::net::UnixStream, path::Path, sync::Arc};
 
 use super::{Driver, Libvirt};
-pub use crate::libvirt::{check_start, remove_bitmaps, written_disks};
+pub use crate::libvirt::{check_start, note_start, remove_bitmaps, written_disks};
 use crate::{
     VmId,
     libvirt::{LibvirtConfig, LibvirtHypervisor, Storage, filter_migration},

@@ -3,7 +3,7 @@
 use std::{io, path::Path};
 
 use super::Libvirt;
-use crate::replicas::LocalDisk;
+use crate::{VmId, replicas::LocalDisk};
 
 /// `None`, because this build cannot use libvirt.
 pub fn libvirt(_uri: &str) -> Option<Box<dyn Libvirt>> {
@@ -17,6 +17,11 @@ pub fn check_start(_state_dir: &Path, _definition: &str) -> Option<String> {
 
 /// There are no bitmaps to remove.
 pub fn remove_bitmaps(_state_dir: &Path, _definition: &str, _is_starting: bool) -> io::Result<()> {
+    Ok(())
+}
+
+/// Nothing relies on a VM having stayed off.
+pub fn note_start(_state_dir: &Path, _vm: VmId) -> io::Result<()> {
     Ok(())
 }
 

@@ -152,7 +152,6 @@ async fn a_change_of_policy_is_announced_and_a_pin_holds_at_once() {
         post_copy: false,
         copy_storage: false,
         shut_off: false,
-        direct: None,
     };
     let error = host.begin(order).await.expect_err("it is pinned");
     assert!(error.to_string().ends_with("[vm-pinned]"), "{error}");

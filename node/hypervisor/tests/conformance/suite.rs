@@ -191,7 +191,6 @@ async fn begin(lab: &impl Lab, open: bool) -> Bridge {
         post_copy: false,
         copy_storage: false,
         shut_off: false,
-        direct: None,
     };
     lab.source().begin(order).await.expect("it is accepted");
     bridge

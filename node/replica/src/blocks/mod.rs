@@ -88,17 +88,17 @@ fn block_hash(block: &[u8]) -> [u8; BLOCK_HASH_BYTES] {
     *blake3::hash(block).as_bytes().first_chunk().expect("a hash is longer")
 }
 
-fn is_zero(bytes: &[u8]) -> bool {
+pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
     bytes.chunks(BLOCK_BYTES).all(|block| block == &ZEROS[..block.len()])
 }
 
 /// A range as offsets and lengths of at most one chunk.
-fn pieces(range: &Range<u64>) -> impl Iterator<Item = (u64, u64)> + use<> {
+pub(crate) fn pieces(range: &Range<u64>) -> impl Iterator<Item = (u64, u64)> + use<> {
     let end = range.end;
     range.clone().step_by(CHUNK_BYTES as usize).map(move |at| (at, CHUNK_BYTES.min(end - at)))
 }
 
-fn invalid(what: &str) -> io::Error {
+pub(crate) fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the other host sent {what}"))
 }

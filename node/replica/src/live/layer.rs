@@ -2,16 +2,10 @@
 
 use std::{collections::BTreeMap, io, mem, ops::Range};
 
-use serde::{Deserialize, Serialize};
+use super::{BLOCK_BYTES, stream::write_zeros};
+use crate::{blocks::invalid, disks::WritableDisk, ranges::union};
 
-use crate::{
-    disks::{Disk, WritableDisk},
-    ranges::{between, length, union},
-};
-
-/// A layer has whole blocks. Zeros fill up the last one of a disk.
-pub const BLOCK_BYTES: u64 = 64 << 10;
-/// The most that is read or sent at once.
+/// The most that is read or written at once.
 const PIECE_BLOCKS: u64 = 16;
 
 /// Storage that grows as it is written, and need not survive a crash.
@@ -26,34 +20,7 @@ pub trait Scratch {
     fn clear(&mut self) -> io::Result<()>;
 }
 
-/// Which blocks a layer has. Its data overrides its zeros.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Extents {
-    zeros: Vec<Range<u64>>,
-    data: Vec<Range<u64>>,
-}
-
-impl Extents {
-    /// Whether it has no block.
-    pub fn is_empty(&self) -> bool {
-        self.zeros.is_empty() && self.data.is_empty()
-    }
-
-    /// The length of the data. Fails unless all blocks are in order, and on a disk of this size.
-    pub fn check(&self, size: u64) -> io::Result<u64> {
-        let is_valid = |ranges: &[Range<u64>]| {
-            let bounds = ranges.iter().flat_map(|it| [it.start, it.end]);
-            bounds.chain([size.div_ceil(BLOCK_BYTES)]).is_sorted()
-        };
-        if !is_valid(&self.zeros) || !is_valid(&self.data) {
-            let text = "the other host sent changes that are out of order or beyond a disk's end";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
-        }
-        Ok(length(&self.data).saturating_mul(BLOCK_BYTES))
-    }
-}
-
-/// Changes to a disk. Zeros take no space, however many they are.
+/// Changes to a disk, in whole blocks. Zeros take no space, however many they are.
 #[derive(Debug)]
 pub struct Layer<S> {
     scratch: S,
@@ -87,45 +54,22 @@ impl<S: Scratch> Layer<S> {
         self.size
     }
 
-    /// What it has.
-    pub fn extents(&self) -> Extents {
-        let data = union(self.slots.keys().map(|block| *block..block + 1).collect());
-        Extents { zeros: union(self.zeros.clone()), data }
+    /// Takes in data. Fails unless that is whole blocks.
+    pub fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let blocks = self.blocks_of(offset, bytes.len() as u64)?;
+        let mut whole = buffer_for(&blocks);
+        whole[..bytes.len()].copy_from_slice(bytes);
+        self.put(blocks.start, &whole)
     }
 
-    /// Gives the data of its [extents](Self::extents) in pieces of 1 MiB, and forgets all changes. Zeros fill up the last.
-    pub fn send(&mut self, mut send: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
-        for slots in Vec::from_iter(self.slots.values()).chunks(PIECE_BLOCKS as usize) {
-            let mut bytes = buffer_for(&(0..PIECE_BLOCKS));
-            for (slot, bytes) in slots.iter().zip(bytes.chunks_mut(BLOCK_BYTES as usize)) {
-                self.scratch.read(**slot, bytes)?;
-            }
-            send(&bytes)?;
-        }
-        self.clear()
-    }
-
-    /// Takes in what another layer [sends](Self::send). The extents must have passed [`Extents::check`].
-    pub fn receive(
-        &mut self,
-        extents: &Extents,
-        mut receive: impl FnMut(&mut [u8]) -> io::Result<()>,
-    ) -> io::Result<()> {
-        extents.zeros.iter().for_each(|blocks| self.put_zeros(blocks.clone()));
-        let mut blocks = extents.data.iter().cloned().flatten().peekable();
-        let mut bytes = buffer_for(&(0..PIECE_BLOCKS));
-        while blocks.peek().is_some() {
-            receive(&mut bytes)?;
-            for (bytes, block) in bytes.chunks(BLOCK_BYTES as usize).zip(&mut blocks) {
-                self.put(block, bytes)?;
-            }
-        }
-        Ok(())
+    /// The same for zeros.
+    pub fn write_zeros(&mut self, offset: u64, length: u64) -> io::Result<()> {
+        self.blocks_of(offset, length).map(|blocks| self.put_zeros(blocks))
     }
 
     /// Moves the changes of a later layer into this one.
     pub fn absorb(&mut self, later: &mut Self) -> io::Result<()> {
-        let Extents { zeros, data } = later.extents();
+        let [zeros, data] = later.extents();
         zeros.into_iter().for_each(|blocks| self.put_zeros(blocks));
         self.zeros = union(mem::take(&mut self.zeros));
         for piece in data.into_iter().flat_map(pieces) {
@@ -136,14 +80,8 @@ impl<S: Scratch> Layer<S> {
 
     /// Makes its changes to a disk, and flushes that.
     pub fn write_to(&self, disk: &mut impl WritableDisk) -> io::Result<()> {
-        /// Far less than a request can cover.
-        const ZEROS_AT_ONCE: u64 = 1 << 30;
-        let Extents { zeros, data } = self.extents();
-        for Range { start, end } in zeros.iter().map(|blocks| self.bytes_of(blocks)) {
-            for offset in (start..end).step_by(ZEROS_AT_ONCE as usize) {
-                disk.write_zeros(offset, ZEROS_AT_ONCE.min(end - offset))?;
-            }
-        }
+        let [zeros, data] = self.extents();
+        zeros.iter().try_for_each(|blocks| write_zeros(disk, self.bytes_of(blocks)))?;
         for piece in data.into_iter().flat_map(pieces) {
             let Range { start, end } = self.bytes_of(&piece);
             disk.write(start, &self.get(&piece)?[..(end - start) as usize])?;
@@ -151,38 +89,17 @@ impl<S: Scratch> Layer<S> {
         disk.flush()
     }
 
-    /// Takes in these ranges of a disk.
-    pub fn read_ranges(&mut self, disk: &mut impl Disk, ranges: &[Range<u64>]) -> io::Result<()> {
-        for range in ranges {
-            for piece in self.note_zeros(disk, range)? {
-                self.read_from(disk, piece)?;
-            }
-        }
-        Ok(())
+    /// The blocks with zeros, and those with data, which override them.
+    fn extents(&self) -> [Vec<Range<u64>>; 2] {
+        [self.zeros.clone(), self.slots.keys().map(|block| *block..block + 1).collect()].map(union)
     }
 
-    /// Takes in the parts of a range of bytes that need not be read. Gives the blocks of the others, in pieces.
-    pub(super) fn note_zeros(
-        &mut self,
-        disk: &mut impl Disk,
-        bytes: &Range<u64>,
-    ) -> io::Result<Vec<Range<u64>>> {
-        let blocks = bytes.start / BLOCK_BYTES..bytes.end.div_ceil(BLOCK_BYTES);
-        let mut zeros = Vec::new();
-        // Asking takes about as long as reading a piece.
-        if blocks.end - blocks.start > PIECE_BLOCKS {
-            let found = disk.zeros(self.bytes_of(&blocks))?.into_iter();
-            let whole = found.map(|it| it.start.div_ceil(BLOCK_BYTES)..it.end / BLOCK_BYTES);
-            zeros.extend(whole.filter(|it| !it.is_empty()));
+    fn blocks_of(&self, offset: u64, length: u64) -> io::Result<Range<u64>> {
+        let blocks = offset / BLOCK_BYTES..(offset + length).div_ceil(BLOCK_BYTES);
+        match self.bytes_of(&blocks) == (offset..offset + length) {
+            true => Ok(blocks),
+            false => Err(invalid("part of a block")),
         }
-        zeros.iter().for_each(|it| self.put_zeros(it.clone()));
-        Ok(between(&zeros, blocks).into_iter().flat_map(pieces).collect())
-    }
-
-    pub(super) fn read_from(&mut self, disk: &mut impl Disk, piece: Range<u64>) -> io::Result<()> {
-        let (Range { start, end }, mut bytes) = (self.bytes_of(&piece), buffer_for(&piece));
-        disk.read(start, &mut bytes[..(end - start) as usize])?;
-        self.put(piece.start, &bytes)
     }
 
     fn bytes_of(&self, blocks: &Range<u64>) -> Range<u64> {

@@ -167,6 +167,10 @@ impl ReplicaHost for Host {
         0
     }
 
+    fn is_arriving(&self, _: usize) -> bool {
+        false
+    }
+
     fn test_copies(&self) -> Vec<(usize, Vec<PathBuf>)> {
         Vec::new()
     }

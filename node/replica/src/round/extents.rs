@@ -148,7 +148,7 @@ fn merged(data: Vec<Range<u64>>, zeros: Vec<Range<u64>>) -> VecDeque<Extent> {
 }
 
 /// Searches backwards from `end`, in windows that grow.
-fn end_of_unchanged_data(
+pub(crate) fn end_of_unchanged_data(
     disk: &mut impl Disk,
     dirty: &[Range<u64>],
     mut end: u64,

@@ -17,6 +17,7 @@ mod task;
 
 use std::{collections::VecDeque, io, ops::Range, time::Duration};
 
+pub(crate) use self::extents::end_of_unchanged_data;
 use self::{extents::Extents, pace::Pace};
 pub use self::{
     read_ahead::{BufferedDisk, READS_FOR},

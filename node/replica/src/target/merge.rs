@@ -41,7 +41,7 @@ impl<H: ReplicaHost> Target<'_, H> {
         self.keep_replaced(&mut replica, &point)?;
         let has_room_for_history =
             self.make_room_for_merge(&layers, self.keeps_points(&replica))?;
-        if !has_room_for_history && self.has_minimum() {
+        if !has_room_for_history && (self.has_minimum() || self.host.is_arriving(self.vm)) {
             return Err(no_space(&layers[0].file, "to keep the previous recovery point"));
         }
         self.number(&replica, &mut point, age_ms);

@@ -143,6 +143,9 @@ pub trait ReplicaHost: Sized {
     /// What the arrivals of other VMs have reserved on a file system, and not yet written.
     fn reserved(&self, vm: Self::Vm, filesystem: u64) -> u64;
 
+    /// Whether the VM is migrating to this host. No recovery point makes room for it.
+    fn is_arriving(&self, vm: Self::Vm) -> bool;
+
     /// The VMs that have a test copy, each with that copy's own files.
     fn test_copies(&self) -> Vec<(Self::Vm, Vec<PathBuf>)>;
 

@@ -117,7 +117,17 @@ impl<H: ReplicaHost> Target<'_, H> {
 
     /// Ends test copies, and then removes the oldest points of any VM, until so many `bytes` fit at `path` beside the
     /// reserve. Removes nothing if they cannot fit. A replica's own point always stays. The bytes must be measured, not estimated.
+    /// No point is removed for a VM that is arriving.
     pub fn make_room(self, path: &Path, bytes: u64) -> io::Result<()> {
+        self.free_space(path, bytes, !self.host.is_arriving(self.vm))
+    }
+
+    pub(super) fn free_space(
+        self,
+        path: &Path,
+        bytes: u64,
+        removes_points: bool,
+    ) -> io::Result<()> {
         let (host, files) = (self.host, self.files());
         let Space { filesystem, free_bytes, total_bytes, .. } = files.space(path)?;
         let wanted = bytes.saturating_add(space::reserve(total_bytes));
@@ -132,7 +142,7 @@ impl<H: ReplicaHost> Target<'_, H> {
                 host.end_test(vm)?;
             }
         }
-        while files.space(path)?.free_bytes < wanted {
+        while removes_points && files.space(path)?.free_bytes < wanted {
             let oldest = host.histories().into_iter().filter_map(|vm| {
                 let other = Self::new(host, vm);
                 let points = other.history().points;

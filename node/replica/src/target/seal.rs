@@ -113,8 +113,9 @@ impl<H: ReplicaHost> Target<'_, H> {
             }
         };
         self.check_readable(linked)?;
-        let is_full = copied.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::StorageFull);
-        if is_full && self.has_minimum() {
+        if copied.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::StorageFull)
+            && (self.has_minimum() || self.is_taken_over())
+        {
             return copied;
         }
         let mut is_kept = false;
@@ -132,6 +133,11 @@ impl<H: ReplicaHost> Target<'_, H> {
             }
         })?;
         self.files().remove(whole.images.values().filter(|_| !is_kept))
+    }
+
+    /// Whether the VM has taken its replica's files over, so that its guest can wait for the copy on an overlay.
+    fn is_taken_over(self) -> bool {
+        self.history().detached_at_ms.is_some()
     }
 
     fn copy_linked(self, linked: &Earlier, whole: &Earlier) -> io::Result<()> {
@@ -159,7 +165,7 @@ impl<H: ReplicaHost> Target<'_, H> {
     pub(super) fn make_room_for_copy(self, copy: &Path, bytes: u64) -> io::Result<()> {
         // An earlier attempt may have left it.
         self.files().remove([copy])?;
-        self.make_room(copy, bytes)?;
+        self.free_space(copy, bytes, !self.is_taken_over())?;
         match self.files().space(copy)?.spare_bytes() >= bytes {
             true => Ok(()),
             false => Err(super::no_space(

@@ -45,6 +45,7 @@ mod replication;
 mod restart;
 mod savings;
 mod shown;
+mod shutdown;
 mod silent_destination;
 mod stale_definition;
 mod switch_off;

@@ -185,7 +185,7 @@ fn a_copy_that_dies_and_leaves_its_definition_is_lost() {
 }
 
 /// How the only VM's move ended.
-fn outcome(world: &Cluster) -> Outcome {
+pub(super) fn outcome(world: &Cluster) -> Outcome {
     let id = world.node(0).evacuations_view(world.local(0))[0].id;
     world.node(0).outcomes_view(id).pop().expect("it has moved")
 }

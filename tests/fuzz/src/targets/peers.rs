@@ -112,8 +112,8 @@ fn transfers() -> Vec<Vec<u8>> {
             frame(json!({"End": "00"})),
         ]
         .concat(),
-        [vec![b'i'], frame(json!([[2, [0, 1]]]))].concat(),
-        [vec![b'i'], frame(json!({"Changes": [{"zeros": [[0, 4]], "data": [[1, 2]]}]}))].concat(),
+        [vec![b'i'], frame(json!({"Cut": [0, 0]})), frame(json!({"Zeros": [0, 0, 4096]}))].concat(),
+        [vec![b'i'], frame(json!({"Pages": [0, 512, 512]})), vec![7; 512]].concat(),
         [
             vec![b'r'],
             frame(json!({"Zeros": [4096, 4096]})),

@@ -41,7 +41,6 @@ pub(crate) const ALL: &[(&str, Scenario)] = &[
     ("aborted-and-started-again", aborted::aborted_and_started_again),
     ("outrun", outrun::outrun),
     ("journals-lost-in-post-copy", journals::lost_in_post_copy),
-    ("without-a-carrier", settings::without_a_carrier),
     ("disk-copied", settings::disk_copied),
     ("paused-and-shut-off", at_rest::paused_and_shut_off),
 ];

@@ -5,34 +5,12 @@ use std::{fs, time::Duration};
 use anyhow::{Context, ensure};
 
 use super::stored::Stored;
-use crate::{
-    cluster::{Cluster, carrier_status},
-    verdict,
-};
+use crate::cluster::Cluster;
 
 const WITHIN: Duration = Duration::from_secs(150);
 const MIB: u64 = 1 << 20;
 const DISK_MIB: u64 = 64;
 const MEMORY_MIB: u64 = 128;
-
-/// Hypervisors talk to each other directly: the shares are kept only roughly, so nobody counts.
-pub(super) fn without_a_carrier(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let (carrier, direct) = ("\ndirect = false\n", "\ndirect = true\n");
-    cluster.set(carrier, direct)?;
-    super::all_current(cluster)?;
-    let id = cluster.evacuate()?;
-    let witness = cluster.lab.hosts_of(&cluster.away())[1].clone();
-    verdict::measures(&cluster.done(&witness, &id, WITHIN)?);
-    verdict::all_arrived(cluster)?;
-    for host in cluster.lab.hosts_of(&cluster.home) {
-        let status = carrier_status(&cluster.lab.path(&host, "run/lifeboat/carrier.sock"))?;
-        let links = status["links"].as_array().into_iter().flatten();
-        let sent: u64 = links.filter_map(|link| link["wire_sent_bytes"].as_u64()).sum();
-        ensure!(sent < MIB, "{host}'s carrier has sent {sent} bytes");
-    }
-    cluster.close(&id)?;
-    cluster.set(direct, carrier)
-}
 
 /// One more guest has a disk on its host alone, which goes with it, within the same shares. So has a VM
 /// that is shut off, whose copy is interrupted.

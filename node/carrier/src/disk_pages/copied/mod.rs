@@ -1,121 +1,136 @@
 //! Supplies an arriving guest's pages from the disks that the same migration has copied.
 //!
-//! A disk is indexed while it passes through, with the fingerprints of its offers. Its pages are read back through a second
-//! connection to its NBD export.
+//! A disk is indexed while it passes through, with the fingerprints of its offers. Its pages are read back from the NBD
+//! export that the daemon writes it to. That listens at the path of the substream's socket, followed by the disk's number.
 
 mod index;
 mod nbd;
 
 use std::{
+    collections::BTreeMap,
     io,
     ops::Range,
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
-use tokio::{net::UnixStream, sync::Mutex as AsyncMutex, time::timeout};
+use tokio::sync::Mutex as AsyncMutex;
 use tracing::debug;
 
-use self::{
-    index::Index,
-    nbd::{Export, export_name},
-};
+use self::{index::Index, nbd::Export};
 use super::{Budget, Supply, lock};
-use crate::dedup::{Entry, Finder, Fingerprint, Supplied};
+use crate::{
+    Channel,
+    broker::Request,
+    dedup::{Entry, Finder, Fingerprint, Supplied},
+    endpoint,
+};
 
-/// An NBD client has chosen its export within this many bytes.
-const HANDSHAKE_BYTES: usize = 16 * 1024;
-/// A disk with fewer pages is not worth a connection.
-const LEAST_PAGES: usize = 1024;
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const MOST_DISKS: usize = 64;
 
-/// Follows one incoming substream, in case it copies a disk. The disk supplies pages until this is dropped.
+/// Follows one incoming substream, in case it copies disks. They supply pages until this is dropped.
 pub(crate) struct Indexer {
     supply: Arc<Supply>,
     budget: Arc<Budget>,
-    finder: Finder,
-    handshake: Vec<u8>,
-    disk: Option<Arc<CopiedDisk>>,
-    indexed_pages: usize,
+    move_id: String,
+    channel: Channel,
+    /// `None` until the first block.
+    has_files: Option<bool>,
+    /// `None` until the first offer, since a migration without deduplication needs no index.
+    finder: Option<Finder>,
+    disks: BTreeMap<u64, Arc<CopiedDisk>>,
 }
 
 impl Indexer {
-    pub(crate) fn new(supply: Arc<Supply>, budget: Arc<Budget>) -> Self {
-        let (finder, handshake) = (Finder::default(), Vec::new());
-        Self { supply, budget, finder, handshake, disk: None, indexed_pages: 0 }
+    pub(crate) fn new(
+        supply: Arc<Supply>,
+        budget: Arc<Budget>,
+        move_id: &str,
+        channel: &Channel,
+    ) -> Self {
+        Self {
+            supply,
+            budget,
+            move_id: move_id.into(),
+            channel: channel.clone(),
+            has_files: None,
+            finder: None,
+            disks: BTreeMap::new(),
+        }
     }
 
-    pub(crate) fn is_disk(&self) -> bool {
-        self.disk.is_some()
+    pub(crate) fn has_files(&self) -> bool {
+        self.has_files == Some(true)
     }
 
-    /// Takes each block with its offered pages. `connect` opens another connection to the substream's socket.
-    ///
-    /// Await it before the block is written. An unpatched QEMU before 9.1 can crash if its server stops during a client's handshake
-    /// (CVE-2024-7409), and the server does not stop while a write is outstanding.
-    pub(crate) async fn note(
-        &mut self,
-        block: &[u8],
-        offered: &[Entry],
-        connect: impl Future<Output = io::Result<UnixStream>>,
-    ) {
-        if self.disk.is_none() {
-            let room = HANDSHAKE_BYTES - self.handshake.len();
-            if room == 0 {
-                return;
-            }
-            self.handshake.extend(&block[..room.min(block.len())]);
-            self.disk =
-                export_name(&self.handshake).map(|name| CopiedDisk::new(name, &self.budget));
+    /// Takes each block with its offered pages.
+    pub(crate) fn note(&mut self, block: &[u8], offered: &[Entry]) {
+        let has_files = *self.has_files.get_or_insert_with(|| Finder::begins_files(block));
+        if !has_files || self.finder.is_none() && offered.is_empty() {
+            return;
         }
-        let found = self.finder.scan(block, true);
-        let Some(disk) = &self.disk else { return };
-        let before = self.indexed_pages;
-        {
-            let mut index = lock(&disk.index);
-            for (offset, page) in found.pages.iter().zip(found.disk_pages) {
-                let at = offered.binary_search_by_key(offset, |it| it.offset);
-                if let (Ok(at), Ok(page)) = (at, u32::try_from(page)) {
-                    index.insert(offered[at].fingerprint, page);
-                    self.indexed_pages += 1;
-                }
+        let found = self.finder.get_or_insert_with(Finder::in_files).scan(block, true);
+        for (offset, (disk, page)) in found.disk_pages {
+            let at = offered.binary_search_by_key(&offset, |it| it.offset);
+            if let (Ok(at), Ok(page)) = (at, u32::try_from(page))
+                && let Some(disk) = self.disk(disk)
+            {
+                lock(&disk.index).insert(offered[at].fingerprint, page);
             }
         }
-        if before < LEAST_PAGES && self.indexed_pages >= LEAST_PAGES {
-            let open = async { Export::open(connect.await?, &disk.name).await };
-            match timeout(CONNECT_WITHIN, open).await.unwrap_or_else(|late| Err(late.into())) {
-                Ok(export) => {
-                    *disk.export.lock().await = Some(export);
-                    lock(&self.supply.copied).push(disk.clone());
-                }
-                Err(error) => debug!(%error, "a copied disk supplies no pages"),
-            }
+    }
+
+    fn disk(&mut self, number: u64) -> Option<&Arc<CopiedDisk>> {
+        if self.disks.len() < MOST_DISKS && !self.disks.contains_key(&number) {
+            let mut channel = self.channel.clone();
+            channel.path.as_mut_os_string().push(number.to_string());
+            let [index, neighbours] = [(); 2].map(|()| Mutex::new(Index::new(self.budget.clone())));
+            let connection = AsyncMutex::new(Connection::Due(self.move_id.clone(), channel));
+            let disk = Arc::new(CopiedDisk { index, neighbours, connection });
+            lock(&self.supply.copied).push(disk.clone());
+            self.disks.insert(number, disk);
         }
+        self.disks.get(&number)
     }
 }
 
 impl Drop for Indexer {
     fn drop(&mut self) {
-        if let Some(disk) = &self.disk {
-            lock(&self.supply.copied).retain(|it| !Arc::ptr_eq(it, disk));
-        }
+        lock(&self.supply.copied).retain(|it| !self.disks.values().any(|own| Arc::ptr_eq(it, own)));
     }
 }
 
 pub(super) struct CopiedDisk {
-    name: Vec<u8>,
     index: Mutex<Index>,
     /// The pages around those that the guest has asked for, where the index has not kept all.
     neighbours: Mutex<Index>,
-    export: AsyncMutex<Option<Export>>,
+    connection: AsyncMutex<Connection>,
+}
+
+enum Connection {
+    /// The migration's id, and the export's socket. The daemon opens that before any memory arrives.
+    Due(String, Channel),
+    Open(Export),
+    Failed,
+}
+
+impl Connection {
+    async fn read(
+        &mut self,
+        ranges: &[Range<u32>],
+        found: impl FnMut(u32, &[u8]),
+    ) -> io::Result<()> {
+        if let Self::Due(move_id, channel) = self {
+            let request = Request::Connect { move_id: move_id.clone(), channel: channel.clone() };
+            *self = Self::Open(Export::open(endpoint::connect(request).await?).await?);
+        }
+        match self {
+            Self::Open(export) => export.read(ranges, found).await,
+            Self::Due(..) | Self::Failed => Ok(()),
+        }
+    }
 }
 
 impl CopiedDisk {
-    fn new(name: &[u8], budget: &Arc<Budget>) -> Arc<Self> {
-        let [index, neighbours] = [(); 2].map(|()| Mutex::new(Index::new(budget.clone())));
-        Arc::new(Self { name: name.into(), index, neighbours, export: AsyncMutex::default() })
-    }
-
     /// Adds those of the wanted pages that the disk has.
     pub(super) async fn read(&self, wanted: &[Fingerprint], supplied: &mut Supplied) {
         let (mut ranges, mut is_thinned) = (Vec::new(), false);
@@ -127,8 +142,10 @@ impl CopiedDisk {
                 ranges.push(place.extent.unwrap_or(place.page..place.page.saturating_add(1)));
             }
         }
-        let mut connection = self.export.lock().await;
-        let Some(export) = connection.as_mut().filter(|_| !ranges.is_empty()) else { return };
+        if ranges.is_empty() {
+            return;
+        }
+        let mut connection = self.connection.lock().await;
         let found = |page, bytes: &[u8]| {
             let fingerprint = Fingerprint::of(&blake3::hash(bytes));
             if wanted.contains(&fingerprint) {
@@ -138,9 +155,9 @@ impl CopiedDisk {
                 lock(&self.neighbours).insert(fingerprint, page);
             }
         };
-        if let Err(error) = export.read(&merged(ranges), found).await {
+        if let Err(error) = connection.read(&merged(ranges), found).await {
             debug!(%error, "a copied disk supplies no more pages");
-            *connection = None;
+            *connection = Connection::Failed;
         }
     }
 }

@@ -15,32 +15,10 @@ use crate::dedup::PAGE;
 const OPTION_MAGIC: &[u8] = b"IHAVEOPT";
 const FIXED_NEWSTYLE_WITHOUT_ZEROES: u32 = 3;
 const EXPORT_NAME: u32 = 1;
-const GO: u32 = 7;
 const REQUEST_MAGIC: u32 = 0x2560_9513;
 const SIMPLE_REPLY_MAGIC: u32 = 0x6744_6698;
 /// The flags and the type of a read request.
 const READ: u32 = 0;
-
-/// The export that a client chooses, given the start of what it has sent.
-pub(super) fn export_name(sent: &[u8]) -> Option<&[u8]> {
-    fn word(bytes: &[u8]) -> Option<(u32, &[u8])> {
-        bytes.split_first_chunk().map(|(word, rest)| (u32::from_be_bytes(*word), rest))
-    }
-    fn counted(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-        word(bytes).and_then(|(length, rest)| rest.split_at_checked(length as usize))
-    }
-    let (_flags, mut rest) = word(sent)?;
-    loop {
-        let (option, after) = word(rest.strip_prefix(OPTION_MAGIC)?)?;
-        let data;
-        (data, rest) = counted(after)?;
-        match option {
-            EXPORT_NAME => return Some(data),
-            GO => return Some(counted(data)?.0),
-            _ => {}
-        }
-    }
-}
 
 /// A connection that only reads.
 pub(super) struct Export {
@@ -49,15 +27,16 @@ pub(super) struct Export {
 }
 
 impl Export {
-    pub(super) async fn open(stream: UnixStream, name: &[u8]) -> io::Result<Self> {
+    /// Chooses the default export.
+    pub(super) async fn open(stream: UnixStream) -> io::Result<Self> {
         let (mut stream, mut greeting) = (BufReader::new(stream), [0; 18]);
         stream.read_exact(&mut greeting).await?;
         if greeting[8..16] != *OPTION_MAGIC {
             return Err(io::Error::other("it is no NBD server"));
         }
         let [flags, option, length] =
-            [FIXED_NEWSTYLE_WITHOUT_ZEROES, EXPORT_NAME, name.len() as u32].map(u32::to_be_bytes);
-        stream.write_all(&[&flags, OPTION_MAGIC, &option, &length, name].concat()).await?;
+            [FIXED_NEWSTYLE_WITHOUT_ZEROES, EXPORT_NAME, 0].map(u32::to_be_bytes);
+        stream.write_all(&[&flags, OPTION_MAGIC, &option, &length].concat()).await?;
         let pages = stream.read_u64().await? / PAGE as u64;
         let _flags = stream.read_u16().await?;
         Ok(Self { stream, pages })
@@ -92,21 +71,5 @@ impl Export {
             range.clone().zip(bytes.chunks(PAGE)).for_each(|(page, bytes)| found(page, bytes));
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_name_is_found_behind_other_options_once_it_is_complete() {
-        let go = b"\0\0\0\x03IHAVEOPT\0\0\0\x0b\0\0\0\0IHAVEOPT\0\0\0\x07\0\0\0\x0b\0\0\0\x03vda\0\x01\0\x03";
-        let plain = b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\x03vda";
-        for sent in [&go[..], plain] {
-            assert_eq!(export_name(sent), Some(&b"vda"[..]));
-            assert!((0..sent.len()).all(|length| export_name(&sent[..length]).is_none()));
-        }
-        assert_eq!(export_name(b"QEVM\0\0\0\x03\x07\0\0\0\x02pc"), None);
     }
 }

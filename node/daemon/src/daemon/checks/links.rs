@@ -40,8 +40,7 @@ const SAVE_EVERY: Duration = Duration::from_secs(2);
 pub(super) struct Links {
     measurer: Arc<Measurer>,
     inquiries: UnboundedReceiver<Inquiry>,
-    /// `None` with direct migration: nothing would correct a remembered estimate there.
-    store: Option<Store>,
+    store: Store,
     ticks: Interval,
     need: Need,
 }
@@ -52,7 +51,7 @@ impl Links {
         let (inquire, inquiries) = unbounded_channel();
         let mut ticks = interval(SAVE_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let store = (!config.hypervisor.direct).then(|| Store::open(config, node));
+        let store = Store::open(config, node);
         let (measurer, need) =
             (Arc::new(Measurer::new(carrier, inquire)), Need::new(Instant::now()));
         Self { measurer, inquiries, store, ticks, need }
@@ -77,15 +76,15 @@ impl Links {
         inquiry: Option<Inquiry>,
     ) {
         // Nobody listens to an answer if the measurement has ended meanwhile.
-        match (inquiry, &mut self.store) {
-            (Some(Inquiry::IsEvacuating(answer)), _) => _ = answer.send(is_evacuating(node)),
-            (Some(Inquiry::Replicated(link, answer)), _) => {
+        match inquiry {
+            Some(Inquiry::IsEvacuating(answer)) => _ = answer.send(is_evacuating(node)),
+            Some(Inquiry::Replicated(link, answer)) => {
                 let view = node.links_view(clock::now()).into_iter().find(|it| it.name == link);
                 // The receivers count the measurement itself too.
                 let sent = view.into_iter().flat_map(|it| it.senders).map(|(_, _, sent, _)| sent.0);
                 _ = answer.send(BytesPerSec(sent.fold(0, u64::saturating_add)));
             }
-            (Some(Inquiry::Adopt(result, answer)), Some(store)) => {
+            Some(Inquiry::Adopt(result, answer)) => {
                 let Measurement { link, bytes_per_sec, round_trip_us } = result;
                 let id = LinkId::of(&link);
                 let Some(entry) = node.directory().link(id) else {
@@ -94,23 +93,19 @@ impl Links {
                 info!(link = entry.name, bytes_per_sec, round_trip_us, "link measured");
                 let round_trip = Duration::from_micros(round_trip_us);
                 node.link_measured(clock::now(), id, BytesPerSec(bytes_per_sec), round_trip);
-                store.save(node, answer);
+                self.store.save(node, answer);
                 self.need.note_measurement(Instant::now(), id);
             }
-            (Some(Inquiry::Adopt(_, answer)), None) => _ = answer.send(Err(direct())),
-            (None, Some(store)) => {
-                store.save_if_changed(node);
+            None => {
+                self.store.save_if_changed(node);
                 self.measure_for_rounds(node, client);
             }
-            (None, None) => {}
         }
     }
 
     /// Stores the latest estimates, for a daemon that stops.
     pub(super) async fn flush(&mut self, node: &Node) {
-        if let Some(store) = &mut self.store {
-            store.flush(node).await;
-        }
+        self.store.flush(node).await;
     }
 
     /// Answers once the link is measured and the hosts have the result.
@@ -186,7 +181,7 @@ impl Links {
     }
 
     fn prepare(&self, node: &Node, request: &MeasureLink) -> Result<Prepared, RequestError> {
-        let route = if self.store.is_some() { route(node, request) } else { Err(direct()) }?;
+        let route = route(node, request)?;
         let others = node.nodes_view(clock::now()).into_iter();
         let others = others.filter(|host| host.id != node.id() && is_reachable(host.liveness));
         Ok(Prepared {
@@ -275,11 +270,4 @@ fn is_evacuating(node: &Node) -> bool {
     senders.any(|(_, tokens, ..)| tokens > 0)
         && node.vms_view(now).iter().any(|it| it.heard && it.vm.state == VmState::Moving)
         || evacuations.any(|one| one.state == State::Active && one.vms_left > 0)
-}
-
-fn direct() -> RequestError {
-    RequestError::refused(
-        Code::RequestRefused,
-        "direct migration uses no measured capacity; set the link's `ceiling` instead",
-    )
 }

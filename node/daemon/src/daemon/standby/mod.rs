@@ -231,8 +231,11 @@ impl Standby {
 
     /// Whether a requested round is outstanding. A VM in a migration cannot have one, and is awaited too.
     pub(super) fn awaits_rounds(&self, node: &Node) -> bool {
-        let mut awaited = self.replication().into_iter().flat_map(|it| it.awaited());
-        awaited.any(|vm| node.has_current_copy(convert::vm_id(vm)))
+        let mut awaited =
+            self.replication().into_iter().flat_map(|it| it.awaited()).map(convert::vm_id);
+        // A migration allows no round, and keeps the recovery point current by itself.
+        let migrates = |vm| node.departures().get(vm).is_some_and(|it| it.holds_guest());
+        awaited.any(|vm| node.has_current_copy(vm) && !migrates(vm))
     }
 
     /// Takes each list of the hypervisor.

@@ -26,7 +26,7 @@ impl Components {
         let Self { local, definitions, replication, recovery } = self;
         let (config, driver) = (client.config(), local.driver());
         Ok(match request {
-            Request::Report => json!(replication.report(&config).await?),
+            Request::Report => json!(replication.report().await?),
             Request::SetTerms { vm, terms, verify } => {
                 json!(replication.set_terms(client, vm, terms, verify).await?)
             }

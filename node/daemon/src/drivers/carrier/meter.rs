@@ -11,7 +11,6 @@ use super::supervisor::is_open;
 use crate::{config::Config, drivers::measure};
 
 pub(super) struct Meter {
-    direct: bool,
     /// By peer id.
     hosts: BTreeMap<String, NodeId>,
     rates: Rates,
@@ -19,8 +18,7 @@ pub(super) struct Meter {
 
 impl Meter {
     pub(super) fn new(config: &Config) -> Self {
-        let direct = config.hypervisor.direct;
-        let mut meter = Self { direct, hosts: BTreeMap::new(), rates: Rates::default() };
+        let mut meter = Self { hosts: BTreeMap::new(), rates: Rates::default() };
         meter.add_hosts(config);
         meter
     }
@@ -32,8 +30,6 @@ impl Meter {
 
     /// Rates are means since the previous call.
     pub(super) fn sample(&mut self, status: &Status, node: &Node) -> Vec<LinkSample> {
-        // The carrier sees only the files of direct migrations, so its counters would mislead.
-        let direct = self.direct;
         let mut samples: BTreeMap<LinkId, LinkSample> = BTreeMap::new();
         let empty = |link| LinkSample {
             link,
@@ -45,9 +41,6 @@ impl Meter {
         for link in status.links.iter().filter(|link| link.link != measure::SHARE) {
             let id = LinkId::of(&link.link);
             let sample = samples.entry(id).or_insert_with(|| empty(id));
-            if direct {
-                continue;
-            }
             let name = format!("sent {}", link.link);
             sample.sent =
                 BytesPerSec(self.rates.per_second(name, status.at_ns, link.wire_sent_bytes));
@@ -61,7 +54,7 @@ impl Meter {
             sample.round_trip = round_trip.map(std::time::Duration::from_micros);
         }
         let site = node.directory().site_of(node.id());
-        for peer in status.received.iter().filter(|_| !direct) {
+        for peer in &status.received {
             let from = self.hosts.get(&peer.from_peer);
             let from = from.and_then(|host| node.directory().site_of(*host));
             let link =

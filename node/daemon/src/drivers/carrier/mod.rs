@@ -146,7 +146,7 @@ impl Carrier {
     /// without them if the carrier does not answer.
     pub(crate) fn count_last(&self, id: MoveId, then: Option<Input>) {
         const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-        let client = self.link.client().ok().filter(|_| !self.config.hypervisor.direct);
+        let client = self.link.client().ok();
         let news = self.news.clone();
         tokio::spawn(async move {
             let count = async {
@@ -197,8 +197,6 @@ impl Carrier {
                 events.push(Event::Notice(NoticeKind::Failed, text.into()));
                 events.push(Event::Input(Input::Carrier(Err(reason.clone()))));
             }
-            // It carried only files, and the driver notices if those did not arrive.
-            CarrierNews::Closed { .. } if self.config.hypervisor.direct => {}
             CarrierNews::Closed { id, reason } => {
                 let known = outgoing().find(|known| known.to_string() == *id);
                 events.extend(known.map(|id| closed(id, reason)));

@@ -140,7 +140,7 @@ pub(super) struct Supervisor {
     pub(super) link: CarrierLink,
     pub(super) news: UnboundedSender<CarrierNews>,
     pub(super) patience: Patience,
-    /// Whether this host has a migration. A direct one does not show in the carrier.
+    /// Whether this host has a migration, which the carrier may not know of yet.
     pub(super) is_busy: watch::Receiver<bool>,
 }
 

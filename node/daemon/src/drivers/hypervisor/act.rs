@@ -4,18 +4,10 @@
 //! ([`super::queues`]). Nothing here decides anything: what came of it goes back to the protocol as an
 //! input.
 
-use std::{
-    future::Future,
-    net::{IpAddr, SocketAddr},
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{future::Future, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use lifeboat_carrier::{AcceptMove, Compress, GuestState, OpenMove, SetMove};
-use lifeboat_hypervisor::{
-    Channel, Copy, Direct, Hypervisor, HypervisorError, MigrationOrder, preflight::FILES_CHANNEL,
-};
+use lifeboat_hypervisor::{Channel, Copy, Hypervisor, HypervisorError, MigrationOrder};
 use lifeboat_protocol::{
     Input, MoveId, VmId,
     departures::DESTINATION_STARTS_WITHIN,
@@ -62,7 +54,7 @@ pub(crate) enum Task {
     Look,
     ReadDefinition(MoveId),
     Open { id: MoveId, name: String, to: Endpoint, link: String, streams: u16 },
-    Begin { id: MoveId, vm: Box<Vm>, to: Endpoint, rate: u64, capacity: u64, max_downtime_ms: u64 },
+    Begin { id: MoveId, vm: Box<Vm>, rate: u64, capacity: u64, max_downtime_ms: u64 },
     Weight(MoveId, u16),
     Guest(MoveId, Guest),
     Escalate(MoveId, Escalation),
@@ -89,7 +81,6 @@ pub(super) struct Means {
     pub(super) disk_pages: DiskPages,
     pub(super) moves_dir: PathBuf,
     pub(super) copy_storage: bool,
-    pub(super) direct: bool,
     pub(super) boots: Option<(Arc<Boots>, Arc<Client>)>,
     pub(super) decider: Decider,
     pub(super) inputs: UnboundedSender<Input>,
@@ -124,8 +115,8 @@ impl Means {
                     self.tell(Input::Departure(id, DepartureEvent::OpenFailed(reason)));
                 }
             }
-            Task::Begin { id, vm, to, rate, capacity, max_downtime_ms } => {
-                let begun = self.begin(id, *vm, &to, rate, capacity, max_downtime_ms).await;
+            Task::Begin { id, vm, rate, capacity, max_downtime_ms } => {
+                let begun = self.begin(id, *vm, rate, capacity, max_downtime_ms).await;
                 self.tell(Input::Departure(id, DepartureEvent::Begun(begun)));
             }
             Task::Weight(id, weight) => {
@@ -266,7 +257,7 @@ impl Means {
         link: String,
         streams: u16,
     ) -> Result<(), String> {
-        let channels = self.carried(self.channels_out(id.vm, name)?);
+        let channels = carried(self.channels_out(id.vm, name)?);
         if channels.is_empty() {
             return Ok(());
         }
@@ -304,15 +295,6 @@ impl Means {
         Ok(channels)
     }
 
-    /// The channels that go through the carrier: in a direct migration, only files do.
-    fn carried(&self, channels: Vec<Channel>) -> Vec<lifeboat_carrier::Channel> {
-        channels
-            .into_iter()
-            .filter(|channel| !self.direct || channel.name == FILES_CHANNEL)
-            .map(|Channel { name, path }| lifeboat_carrier::Channel { name, path })
-            .collect()
-    }
-
     /// Whether disks may be copied. A driver with preflight checks decides per file, whatever size was listed.
     fn copies_storage(&self, vm: &Vm) -> bool {
         self.copy_storage && (vm.disk > 0 || self.hypervisor.preflight().is_some())
@@ -322,12 +304,10 @@ impl Means {
         &self,
         id: MoveId,
         vm: Vm,
-        to: &Endpoint,
         rate: u64,
         capacity: u64,
         max_downtime_ms: u64,
     ) -> Result<(), String> {
-        let direct = self.direct.then(|| to.addresses.first().map(SocketAddr::ip)).flatten();
         let order = MigrationOrder {
             vm: convert::hypervisor_id(id.vm),
             channels: self.channels_out(id.vm, &vm.name)?,
@@ -337,7 +317,6 @@ impl Means {
             post_copy: vm.policy.post_copy,
             copy_storage: self.copies_storage(&vm) && !vm.policy.post_copy,
             shut_off: vm.state == RunState::ShutOff,
-            direct: direct.map(|address| Direct { host: in_uri(address), rate }),
         };
         self.deduplicate(id).await;
         let begun = if capacity >= PARALLEL_FROM {
@@ -455,7 +434,7 @@ impl Means {
     ) -> Result<(), String> {
         // The first arrival needs a cache, and any arrival may need the cache's memory.
         self.page_cache.apply().await;
-        let channels = self.carried(channels);
+        let channels = carried(channels);
         if channels.is_empty() {
             return Ok(());
         }
@@ -549,10 +528,7 @@ async fn logged(what: &str, vm: VmId, done: impl Future<Output = Result<(), Hype
     }
 }
 
-/// An address as it stands in a URI.
-fn in_uri(address: IpAddr) -> String {
-    match address {
-        IpAddr::V4(address) => address.to_string(),
-        IpAddr::V6(address) => format!("[{address}]"),
-    }
+fn carried(channels: Vec<Channel>) -> Vec<lifeboat_carrier::Channel> {
+    let carried = |Channel { name, path }| lifeboat_carrier::Channel { name, path };
+    channels.into_iter().map(carried).collect()
 }

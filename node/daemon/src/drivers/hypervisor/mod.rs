@@ -51,10 +51,9 @@ impl HypervisorDriver {
         background: &mut Background,
     ) -> (Self, UnboundedReceiver<HypervisorEvent>) {
         let (progress_wanted, asked) = unbounded_channel();
-        let unlimited = (!config.hypervisor.direct).then_some(incarnation);
         background.spawn(
             "migration progress",
-            progress::serve(Arc::clone(&hypervisor), asked, inputs.clone(), unlimited),
+            progress::serve(Arc::clone(&hypervisor), asked, inputs.clone(), incarnation),
         );
         let (sender, events) = unbounded_channel();
         let watched = Arc::clone(&hypervisor);
@@ -86,7 +85,6 @@ impl HypervisorDriver {
             page_cache: page_cache.link(),
             moves_dir: config.moves_dir(),
             copy_storage: config.hypervisor.copy_storage,
-            direct: config.hypervisor.direct,
             boots,
             decider,
             inputs,

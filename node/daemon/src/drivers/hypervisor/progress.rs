@@ -87,7 +87,7 @@ impl Limit {
         flow: Flow::NONE,
     };
 
-    /// Of a move that began with some limit, or got one from a former life of this daemon: it has to be raised.
+    /// Of a move that may have got a limit from a former life of this daemon: it has to be raised.
     const NOT_KNOWN: Self = Self { set: Some(0), ..Self::NONE };
 
     /// What the hypervisor may send where `most` may go on the wire.
@@ -157,10 +157,10 @@ pub(super) async fn serve(
     hypervisor: Arc<dyn Hypervisor>,
     mut asked: UnboundedReceiver<Asked>,
     inputs: UnboundedSender<Input>,
-    unlimited: Option<Incarnation>,
+    incarnation: Incarnation,
 ) {
     let ((ask, questions), (reply, mut replies)) = (unbounded_channel(), unbounded_channel());
-    let mut answering = tokio::spawn(answer(hypervisor, questions, reply, unlimited));
+    let mut answering = tokio::spawn(answer(hypervisor, questions, reply, incarnation));
     let mut open_since: BTreeMap<MoveId, Instant> = BTreeMap::new();
     loop {
         let (id, event) = tokio::select! {
@@ -186,12 +186,12 @@ pub(super) async fn serve(
 }
 
 /// Answers one question after the other, apart from the daemon's loop: a hypervisor may take its time.
-/// `unlimited`: the life of this daemon whose moves begin without a limit, if any do.
+/// The moves of this daemon's `incarnation` begin without a limit.
 async fn answer(
     hypervisor: Arc<dyn Hypervisor>,
     mut asked: UnboundedReceiver<Asked>,
     replies: UnboundedSender<(MoveId, DepartureEvent)>,
-    unlimited: Option<Incarnation>,
+    incarnation: Incarnation,
 ) {
     let mut limits: BTreeMap<MoveId, Limit> = BTreeMap::new();
     let mut waiting = VecDeque::new();
@@ -201,10 +201,11 @@ async fn answer(
         let (vm, began) = (convert::hypervisor_id(id.vm), Instant::now());
         let event = match hypervisor.progress(vm).await {
             Ok(Some(found)) => {
-                let limit = limits.entry(id).or_insert_with(|| match unlimited {
-                    Some(life) if life == id.incarnation => Limit::NONE,
-                    _ => Limit::NOT_KNOWN,
-                });
+                let limit =
+                    limits.entry(id).or_insert_with(|| match incarnation == id.incarnation {
+                        true => Limit::NONE,
+                        false => Limit::NOT_KNOWN,
+                    });
                 let most = limit.for_share(most, found.sent, wire, found.pass);
                 let flows = limit.flow.rate(Instant::now(), found.sent);
                 let pause_ms = match found.switchover_bandwidth {

@@ -186,12 +186,11 @@ async fn look(
     };
     // A driver with preflight checks reports exactly the bytes that travel.
     let copy_storage = config.hypervisor.copy_storage || hypervisor.preflight().is_some();
-    // Only the carrier can hold memory back until post-copy starts.
-    let post_copy = hypervisor.has_post_copy() && !config.hypervisor.direct;
+    let post_copy = hypervisor.has_post_copy();
     for vm in without_effect.news(&vms).into_iter().filter(|_| !post_copy) {
         warn!(
             vm,
-            "post-copy=\"yes\" in its policy has no effect without libvirt, the carrier \
+            "post-copy=\"yes\" in its policy has no effect without libvirt \
              and shared storage; use max-downtime-escalated-ms or stop-and-copy instead"
         );
     }

@@ -296,9 +296,6 @@ pub(crate) struct Report {
     /// The replicas whose point follows their guest's stop in an orderly shutdown of its host.
     #[serde(default)]
     pub(crate) finals: BTreeSet<VmId>,
-    /// Whether a guest can migrate to it without an overlay on its volumes.
-    #[serde(default)]
-    pub(crate) mirrors_volumes: bool,
     /// Its `[protect]`. Release 0.3.0 does not say.
     #[serde(default)]
     pub(crate) rule: Option<Rule>,

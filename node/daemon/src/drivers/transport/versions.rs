@@ -8,14 +8,14 @@
 //! - *one correction*: a message in any other version is answered with a bare header, and that answer is final;
 //! - *opaque to relays*: only the recipient reads the header, so a relay needs no version in common with either end.
 //!
-//! To change any message, including replication batches, raise [`wire::NEWEST`] and append a
-//! [`Step`] to [`Supported::CURRENT`]. Steps older than the previous release may be removed.
+//! To change any message, including replication batches, raise [`wire::NEWEST`]. Without a [`Step`] in
+//! [`Supported::CURRENT`], hosts of the two releases then name each other as incompatible.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-use lifeboat_protocol::{to_version_15, wire};
+use lifeboat_protocol::wire;
 
 pub(super) const HEADER_BYTES: usize = 4;
 /// The header's layout never changes. Its tag differs from the first byte of every message without a header.
@@ -28,13 +28,6 @@ const ANSWER: u8 = 0;
 const QUESTION: u8 = 1;
 /// How long a silent peer is still reported as incompatible: longer than any interval between heartbeats.
 pub(crate) const REPORTED_FOR: Duration = Duration::from_secs(30);
-/// The version of release 0.3.0, the oldest release that this one works beside.
-const PREVIOUS_RELEASE: u8 = 15;
-
-const _: () = assert!(
-    Supported::CURRENT.oldest() <= PREVIOUS_RELEASE,
-    "a new wire version needs a step from its predecessor"
-);
 
 /// Converts whole messages between two adjacent versions. `None` drops a message that has no equivalent.
 #[derive(Debug)]
@@ -51,8 +44,7 @@ pub(super) struct Supported {
 }
 
 impl Supported {
-    pub(super) const CURRENT: Self =
-        Self { newest: wire::NEWEST, steps: &[Step { up: Some, down: to_version_15 }] };
+    pub(super) const CURRENT: Self = Self { newest: wire::NEWEST, steps: &[] };
 
     pub(super) const fn oldest(self) -> u8 {
         self.newest - self.steps.len() as u8
@@ -127,8 +119,7 @@ impl Negotiation {
                 self.own.oldest(),
                 self.own.newest,
                 match newest < self.own.oldest() {
-                    true =>
-                        "upgrade it to 0.3.0 first, or stop all daemons and upgrade all hosts together",
+                    true => "upgrade it",
                     false => "upgrade this host",
                 }
             )),

@@ -236,9 +236,8 @@ impl<'a> Recovery<'a> {
     fn ranked(&self, vm: &Lost) -> Vec<&'a NodeView> {
         let summary = vm.kept.as_ref().map(|kept| &kept.summary);
         let hosts = self.targets(vm);
-        // A migration with release 0.3.0, or a direct one, keeps the last writes in an overlay. Only the replica may have those.
-        let lacks_overlay = summary.is_some_and(|it| it.mirrors_volumes)
-            && self.reports.values().all(|it| it.mirrors_volumes);
+        // A migration by release 0.3.0 keeps the last writes in an overlay. Only the replica may have those.
+        let lacks_overlay = summary.is_some_and(|it| it.mirrors_volumes);
         let site = summary.filter(|_| lacks_overlay || !self.listings(vm.id).any(is_migrating));
         let site = site.and_then(|it| it.site_of_volumes.as_ref());
         let candidate = |host: &NodeView| {

@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     fs, io,
-    net::Shutdown,
     os::unix::{
         fs::PermissionsExt,
         net::{UnixListener, UnixStream},
@@ -19,7 +18,7 @@ use rustix::{net::sockopt::socket_peercred, process::geteuid};
 use super::interrupt::Interrupt;
 use crate::{
     VmId,
-    files::{channel::FileChannel, if_present, instant::Copy, scratch::ScratchFile},
+    files::{channel::FileChannel, if_present, scratch::ScratchFile},
     libvirt::{
         api::failure::Failure,
         records::arrival::Absence,
@@ -39,23 +38,8 @@ pub(crate) struct Incoming {
 pub(crate) struct Interim {
     /// Unix time.
     pub(crate) at_ms: u64,
-    /// It changes only while the VM's thread works.
-    pub(crate) received: Arc<Mutex<Received>>,
-}
-
-/// One for each disk, in the order of their names.
-pub(crate) enum Received {
-    Changes(Vec<Layer<ScratchFile>>),
-    Files(Vec<Copy>),
-}
-
-impl Received {
-    pub(crate) fn disks(&self) -> usize {
-        match self {
-            Self::Changes(layers) => layers.len(),
-            Self::Files(copies) => copies.len(),
-        }
-    }
+    /// One for each disk, by its name. They change only while the VM's thread works.
+    pub(crate) changes: Arc<Mutex<BTreeMap<String, Layer<ScratchFile>>>>,
 }
 
 struct Session {
@@ -107,38 +91,16 @@ impl Incoming {
         lock(&self.interims).remove(&vm)
     }
 
-    /// Serves the connections to `socket` on a new thread. `receive` learns whether each is the transfer's first.
+    /// Has `receive` serve the first connection to `socket`, on a new thread.
     pub(crate) fn listen(
         &self,
         vm: VmId,
         socket: &Path,
-        receive: impl Fn(&FileChannel, bool) -> Result<(), Failure> + Send + 'static,
+        receive: impl FnOnce(&FileChannel) -> Result<(), Failure> + Send + 'static,
     ) -> io::Result<()> {
         self.take_interim(vm);
         fs::create_dir_all(&self.begun)?;
         fs::write(self.begun.join(vm.to_string()), "")?;
-        self.serve(vm, socket, receive)
-    }
-
-    /// The same for the later connections of a transfer that an earlier daemon has begun. Does nothing if it has a thread.
-    pub(crate) fn resume(
-        &self,
-        vm: VmId,
-        socket: &Path,
-        receive: impl Fn(&FileChannel) -> Result<(), Failure> + Send + 'static,
-    ) -> io::Result<()> {
-        if lock(&self.sessions).contains_key(&vm) {
-            return Ok(());
-        }
-        self.serve(vm, socket, move |channel, _| receive(channel))
-    }
-
-    fn serve(
-        &self,
-        vm: VmId,
-        socket: &Path,
-        receive: impl Fn(&FileChannel, bool) -> Result<(), Failure> + Send + 'static,
-    ) -> io::Result<()> {
         if_present(fs::remove_file(socket))?;
         let listener = UnixListener::bind(socket)?;
         fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
@@ -153,20 +115,16 @@ impl Incoming {
         let serve = move || {
             let is_own =
                 |stream: &UnixStream| socket_peercred(stream).is_ok_and(|it| it.uid == geteuid());
-            for stream in listener.incoming().map_while(Result::ok).filter(is_own) {
+            if let Some(stream) = listener.incoming().map_while(Result::ok).find(is_own) {
                 let _working = lock(&session.working);
-                let Ok(handle) = session.interrupt.watch(&stream).and_then(|()| stream.try_clone())
-                else {
-                    break;
-                };
-                let (is_first, channel) =
-                    (session.connected.set(()).is_ok(), FileChannel::new(stream));
-                if let Err(failure) = receive(&channel, is_first) {
-                    tracing::info!(%vm, %failure, "an incoming transfer ended");
-                    channel.fail(&failure.to_string());
+                if session.interrupt.watch(&stream).is_ok() {
+                    session.connected.get_or_init(|| ());
+                    let channel = FileChannel::new(stream);
+                    if let Err(failure) = receive(&channel) {
+                        tracing::info!(%vm, %failure, "an incoming transfer ended");
+                        channel.fail(&failure.to_string());
+                    }
                 }
-                // The peer may have closed it first.
-                let _ = handle.shutdown(Shutdown::Both);
             }
             session.interrupt.close_sockets();
         };

@@ -1,6 +1,5 @@
 //! Orders each VM's rounds, migration, merge and clean-up. [`phase`] has the rules.
 
-mod convergence;
 pub(super) mod incoming;
 pub(super) mod interrupt;
 mod leases;
@@ -8,7 +7,6 @@ pub(super) mod moves;
 pub(super) mod outgoing;
 pub(super) mod phase;
 mod recovered;
-pub(super) mod resumable;
 mod unresumed;
 
 use std::{
@@ -25,7 +23,6 @@ use self::{
     outgoing::Outgoing,
     phase::{Facts, Phase, Step, Verdict, Work},
     recovered::Recovered,
-    resumable::Resumable,
     unresumed::Unresumed,
 };
 use crate::{
@@ -48,7 +45,6 @@ pub(crate) struct Activity {
     pub(crate) outgoing: Outgoing,
     pub(crate) incoming: Incoming,
     pub(crate) recovered: Recovered,
-    pub(crate) resumable: Resumable,
     pub(crate) unresumed: Unresumed,
     records: Arc<Records>,
     turns: Arc<Turns>,
@@ -68,7 +64,6 @@ impl Activity {
             outgoing: Outgoing::default(),
             incoming: Incoming::new(run_directory),
             recovered: Recovered::default(),
-            resumable: Resumable(run_directory.join("lifeboat-resumable")),
             unresumed: Unresumed::new(run_directory.join("lifeboat-unresumed")),
             records,
             turns: Arc::default(),

@@ -6,13 +6,12 @@ use std::{
     os::unix::net::UnixStream,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
-    time::Instant,
 };
 
-use super::{convergence::Convergence, interrupt::Interrupt};
+use super::interrupt::Interrupt;
 use crate::{
     Progress, VmId,
     files::{channel::FileChannel, copy::Step},
@@ -28,32 +27,16 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Outgoing {
     transfers: Mutex<BTreeMap<VmId, Arc<Transfer>>>,
-    /// For the recovery points of migrations that an earlier daemon has begun. They know nothing of their progress.
-    adopted: Mutex<BTreeMap<VmId, Arc<Transfer>>>,
-    /// VMs whose disk mirrors did not keep up in an earlier attempt.
-    fast_writers: Mutex<BTreeSet<VmId>>,
     /// VMs whose live migration succeeded, and that have not been started here since.
     migrated: Mutex<BTreeSet<VmId>>,
 }
 
 pub(crate) struct Transfer {
     pub(crate) shut_off: bool,
-    /// Whether its mirrors write synchronously.
-    pub(crate) synchronous: bool,
     interrupt: Arc<Interrupt>,
     state: Mutex<State>,
-    post_copy: PostCopy,
-    /// Whether the daemon stops, so that nothing would release a guest that is held back.
-    is_unattended: AtomicBool,
     /// Whether it cannot go on under another daemon.
     depends_on_daemon: AtomicBool,
-}
-
-/// Keeps a switch to post-copy from finding a mirror paused.
-#[derive(Default)]
-struct PostCopy {
-    is_wanted: AtomicBool,
-    delayed: Mutex<()>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -77,9 +60,7 @@ struct State {
     /// What the destination has sent to show that its own work progresses.
     progress_bytes: Arc<AtomicU64>,
     file_bytes_left: u64,
-    mirror_bytes: u64,
     memory_bytes: u64,
-    convergence: Convergence,
     delivered: Option<Arc<Sent>>,
 }
 
@@ -91,8 +72,7 @@ impl Outgoing {
             return None;
         }
         self.forget_completion(vm);
-        let synchronous = lock(&self.fast_writers).contains(&vm);
-        let transfer = Transfer { shut_off, synchronous, ..Transfer::for_round(&Arc::default()) };
+        let transfer = Transfer { shut_off, ..Transfer::for_round(&Arc::default()) };
         Some(Arc::clone(transfers.entry(vm).or_insert(Arc::new(transfer))))
     }
 
@@ -110,33 +90,15 @@ impl Outgoing {
         lock(&self.transfers).get(&vm).cloned()
     }
 
-    /// The same, or else the one that stands in for it.
-    pub(crate) fn followed(&self, vm: VmId) -> Option<Arc<Transfer>> {
-        self.get(vm).or_else(|| lock(&self.adopted).get(&vm).cloned())
-    }
-
     /// The daemon stops. Gives the VMs that are being sent.
     pub(crate) fn leave_unattended(&self) -> BTreeSet<VmId> {
-        let mut all = lock(&self.adopted).clone();
-        all.extend(lock(&self.transfers).clone());
+        let all = lock(&self.transfers).clone();
         for transfer in all.values() {
-            transfer.is_unattended.store(true, Relaxed);
             if transfer.depends_on_daemon.load(Relaxed) {
                 transfer.cancel("the daemon has stopped");
             }
         }
         all.into_keys().collect()
-    }
-
-    /// Makes such a stand-in.
-    pub(crate) fn adopt(&self, vm: VmId) -> Arc<Transfer> {
-        let transfer = Arc::new(Transfer::for_round(&Arc::default()));
-        lock(&self.adopted).insert(vm, Arc::clone(&transfer));
-        transfer
-    }
-
-    pub(crate) fn end_adopted(&self, vm: VmId) {
-        lock(&self.adopted).remove(&vm).iter().for_each(|it| it.cancel("the migration has ended"));
     }
 
     /// The transfer, while libvirt has no job for it.
@@ -145,12 +107,9 @@ impl Outgoing {
     }
 
     pub(crate) fn end(&self, vm: VmId, succeeded: bool) {
-        let transfer = lock(&self.transfers).remove(&vm);
+        lock(&self.transfers).remove(&vm);
         if succeeded {
             lock(&self.migrated).insert(vm);
-            lock(&self.fast_writers).remove(&vm);
-        } else if transfer.is_some_and(|transfer| lock(&transfer.state).convergence.was_behind()) {
-            lock(&self.fast_writers).insert(vm);
         }
     }
 
@@ -165,37 +124,13 @@ impl Outgoing {
             self.end(vm, false);
         }
     }
-
-    /// Takes in libvirt's figures. True if the migration must be aborted so that the next one writes synchronously.
-    pub(crate) fn mirror_lags(&self, vm: VmId, job: &Job) -> bool {
-        let Some(transfer) = self.get(vm).filter(|transfer| !transfer.synchronous) else {
-            return false;
-        };
-        let mut state = lock(&transfer.state);
-        let allocated = state.mirror_bytes;
-        let lags = state.convergence.should_restart(Instant::now(), job, allocated);
-        if lags {
-            lock(&self.fast_writers).insert(vm);
-            transfer.cancel("the guest writes to disk faster than it can be copied; the next attempt uses synchronous writes");
-        }
-        lags
-    }
 }
 
 impl Transfer {
     /// For a replication round, which libvirt does not follow up.
     pub(crate) fn for_round(interrupt: &Arc<Interrupt>) -> Self {
-        let (interrupt, state, post_copy) =
-            (Arc::clone(interrupt), Mutex::default(), PostCopy::default());
-        Self {
-            shut_off: false,
-            synchronous: false,
-            interrupt,
-            state,
-            post_copy,
-            is_unattended: false.into(),
-            depends_on_daemon: false.into(),
-        }
+        let (interrupt, state) = (Arc::clone(interrupt), Mutex::default());
+        Self { shut_off: false, interrupt, state, depends_on_daemon: false.into() }
     }
 
     pub(crate) fn depend_on_daemon(&self) {
@@ -204,25 +139,6 @@ impl Transfer {
 
     pub(crate) fn interrupt(&self) -> &Arc<Interrupt> {
         &self.interrupt
-    }
-
-    pub(crate) fn is_unattended(&self) -> bool {
-        self.is_unattended.load(Relaxed)
-    }
-
-    /// Let go of it as soon as [`Self::wants_post_copy`].
-    pub(crate) fn delay_post_copy(&self) -> MutexGuard<'_, ()> {
-        lock(&self.post_copy.delayed)
-    }
-
-    pub(crate) fn wants_post_copy(&self) -> bool {
-        self.post_copy.is_wanted.load(Relaxed)
-    }
-
-    /// Returns when nothing delays it any longer.
-    pub(crate) fn announce_post_copy(&self) {
-        self.post_copy.is_wanted.store(true, Relaxed);
-        drop(self.delay_post_copy());
     }
 
     pub(crate) fn stage(&self) -> Stage {
@@ -262,25 +178,15 @@ impl Transfer {
         self.interrupt.close_sockets();
     }
 
-    pub(crate) fn expect(&self, file_bytes: u64, mirror_bytes: u64, memory_bytes: u64) {
+    pub(crate) fn expect(&self, file_bytes: u64, memory_bytes: u64) {
         let mut state = lock(&self.state);
-        (state.file_bytes_left, state.mirror_bytes, state.memory_bytes) =
-            (file_bytes, mirror_bytes, memory_bytes);
+        (state.file_bytes_left, state.memory_bytes) = (file_bytes, memory_bytes);
     }
 
     /// At least so many bytes of files are still to go through.
     pub(crate) fn expect_files(&self, bytes: u64) {
         let mut state = lock(&self.state);
         state.file_bytes_left = state.file_bytes_left.max(bytes);
-    }
-
-    /// So many bytes of a disk go through now, and so not through its mirror.
-    pub(crate) fn expect_blocks(&self, bytes: u64, is_mirrored: bool) {
-        let mut state = lock(&self.state);
-        if is_mirrored {
-            state.mirror_bytes = state.mirror_bytes.saturating_sub(bytes);
-            state.file_bytes_left += bytes;
-        }
     }
 
     pub(crate) fn advance(&self, step: Step) {
@@ -304,15 +210,9 @@ impl Transfer {
     pub(crate) fn progress(&self, job: &Job, of_job: Progress) -> Progress {
         let state = lock(&self.state);
         let files = if state.stage == Stage::Files { state.file_bytes_left } else { 0 };
-        // libvirt counts the holes of thin disks too, and memory only once the disks are copied.
-        let disks = if of_job.sent == 0 {
-            state.mirror_bytes
-        } else {
-            job.disk_remaining.min(state.mirror_bytes)
-        };
         let memory = if job.memory_total == 0 { state.memory_bytes } else { job.memory_remaining };
         let exchanged = state.sent_bytes + state.progress_bytes.load(Relaxed);
-        let (sent, remaining) = (exchanged + of_job.sent, files + disks + memory);
+        let (sent, remaining) = (exchanged + of_job.sent, files + memory);
         let whole = Progress { sent, remaining, total: exchanged + files + of_job.total, ..of_job };
         match of_job.sent {
             0 => Progress { remaining: remaining.max(1), pass: state.copying.into(), ..whole },
@@ -328,8 +228,6 @@ pub(crate) struct Sent {
     pub(crate) assessment: Assessment,
     pub(crate) rewrite: Rewrite,
     pub(crate) handover: Option<Handover>,
-    /// The names of the disks that were sent block by block. Only their overlays are left to mirror.
-    pub(crate) synchronized: BTreeSet<String>,
 }
 
 #[cfg(test)]

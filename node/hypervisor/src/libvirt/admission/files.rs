@@ -12,7 +12,7 @@ use crate::{
     files::{
         access,
         digests::Digests,
-        if_present, image, paths,
+        has_program, if_present, image, paths,
         provenance::{Origin, Provenance},
         sharing::{self, Probe},
         status::{self, Filesystem},
@@ -348,14 +348,28 @@ impl Destination<'_> {
                 "install qemu-utils or qemu-img there",
             );
         }
-        if !item.needs_mirror() {
+        if !item.is_live_disk() {
             return Ok(());
+        }
+        if !self.manifest.is_round() && !self.manifest.shows_all_writes(item) {
+            return blocked(
+                "format-unsupported",
+                "a passed-through SCSI device or a slice of an image cannot be copied while its guest runs",
+                "run virsh managedsave or shut the VM down; it is then copied as a file",
+            );
         }
         if item.encrypted {
             return blocked(
                 "disk-encrypted",
                 "an encrypted image cannot be copied while its guest runs",
                 "run virsh managedsave or shut the VM down; it is then copied as a file",
+            );
+        }
+        if !has_program("qemu-nbd") {
+            return blocked(
+                "program-missing",
+                "the destination needs qemu-nbd to receive it",
+                "install qemu-utils or qemu-img there",
             );
         }
         if item.header().is_some_and(|header| header.snapshots > 0) {

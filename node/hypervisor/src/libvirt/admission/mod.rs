@@ -56,16 +56,11 @@ pub(super) use self::{
     occupant::{list_overlays, unlisted},
 };
 
-/// The libvirt version that introduced `migrate_disks_detect_zeroes`.
-const MIRRORS_HOLES_SINCE: u32 = 10_009_000;
-
 pub(super) struct Decision {
     pub(super) assessment: Assessment,
     /// One for each item of the manifest.
     pub(super) actions: Vec<Action>,
     pub(super) rewrite: Rewrite,
-    /// Whether both hosts' libvirt can mirror a disk without filling its holes.
-    pub(super) mirrors_holes: bool,
     /// Directories to create for console logs and sockets.
     pub(super) directories: Vec<PathBuf>,
     pub(super) inspector: Inspector,
@@ -174,7 +169,6 @@ fn examine(
             assessment,
             actions,
             rewrite,
-            mirrors_holes: false,
             directories: Vec::new(),
             inspector,
             boot: Vec::new(),
@@ -229,18 +223,7 @@ fn examine(
         findings.append(&mut refusals);
     }
     replicas::use_replica(host, manifest, &mapping, &mut actions, &mut findings);
-    let mirrors_holes =
-        connection.lib_version()?.min(manifest.libvirt_version) >= MIRRORS_HOLES_SINCE;
-    if !mirrors_holes {
-        findings.extend(
-            manifest
-                .items
-                .iter()
-                .zip(&mut actions)
-                .filter_map(|(item, action)| space::count_holes(item, action)),
-        );
-    }
-    if settings.confinement.min_retention.is_none() {
+    if settings.confinement.min_retention.is_none() && manifest.is_round() {
         space::count_as_free(&mut actions, |filesystem| host.records.reclaimable(filesystem));
     }
     let free_bytes = space::check(&mut actions, &arrivals, &mut findings);
@@ -349,7 +332,6 @@ fn examine(
         assessment,
         actions,
         rewrite,
-        mirrors_holes,
         directories,
         inspector,
         boot,

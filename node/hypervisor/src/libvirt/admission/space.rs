@@ -8,10 +8,7 @@ use crate::{
         status::{self, Filesystem},
     },
     libvirt::{
-        needs::{
-            Item,
-            placement::{Action, Placement},
-        },
+        needs::placement::{Action, Placement},
         records::arrival::Arrival,
     },
     preflight::Finding,
@@ -98,23 +95,6 @@ pub(super) fn count_as_free(actions: &mut [Action], reclaimable: impl Fn(u64) ->
             filesystem.spare_bytes += reclaimable(filesystem.id);
         }
     }
-}
-
-/// Reserves the whole size of a sparse raw image whose mirror will fill its holes.
-pub(super) fn count_holes(item: &Item, action: &mut Action) -> Option<Finding> {
-    let Action::Copy(placement) = action else { return None };
-    let is_mirrored = item.needs_mirror() && placement.replica.is_none();
-    let local = item.local().filter(|local| is_mirrored && local.is_sparse_raw())?;
-    placement.bytes = local.size;
-    Some(Finding::warning(
-        "holes-filled",
-        format!(
-            "the sparse image {} will take its full {} MiB at the destination",
-            item.name,
-            local.size >> 20
-        ),
-        "to keep it sparse, use libvirt 10.9 or later on both hosts, or run virsh managedsave first",
-    ))
 }
 
 /// Image and file system metadata take space too.

@@ -99,6 +99,7 @@ impl Hosts {
             change(item);
         }
         let manifest = Manifest {
+            stopped: None,
             snapshots: None,
             ties: None,
             checkpoints: [].into(),

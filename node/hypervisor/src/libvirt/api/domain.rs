@@ -99,9 +99,9 @@ fn side_of(job: Result<Job, Error>) -> Result<Option<Side>, Error> {
 
 pub(crate) fn progress_of(job: &Job, switchover_bandwidth: Option<u64>) -> Progress {
     Progress {
-        remaining: job.memory_remaining + job.disk_remaining,
-        sent: job.memory_processed + job.disk_processed,
-        total: job.memory_total + job.disk_total,
+        remaining: job.memory_remaining,
+        sent: job.memory_processed,
+        total: job.memory_total,
         // Measured from the second pass on.
         dirty_rate: (job.pass > 1).then_some(job.dirty_rate * job.page_size),
         pass: u32::try_from(job.pass).unwrap_or(u32::MAX).max(1),
@@ -238,9 +238,12 @@ pub(crate) fn written(domain: &Domain, target: &str) -> u64 {
     domain.block_stats(target).map_or(0, |stats| stats.wr_bytes.try_into().unwrap_or(0))
 }
 
+pub(crate) fn is_emulated(definition: &str) -> bool {
+    xml::parse(definition).is_ok_and(|it| it.root_element().attribute("type") == Some("qemu"))
+}
+
 /// Whether a guest may migrate with auto-converge. Under CPU emulation, QEMU can then lose its writes to memory.
 pub(crate) fn may_throttle(definition: &str) -> bool {
-    let is_emulated =
-        xml::parse(definition).is_ok_and(|it| it.root_element().attribute("type") == Some("qemu"));
-    !is_emulated || std::env::var_os("LIFEBOAT_TEST_THROTTLE_TCG").is_some_and(|it| it == "1")
+    !is_emulated(definition)
+        || std::env::var_os("LIFEBOAT_TEST_THROTTLE_TCG").is_some_and(|it| it == "1")
 }

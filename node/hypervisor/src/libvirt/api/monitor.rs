@@ -45,22 +45,6 @@ pub(crate) fn complete(domain: &Domain) -> Result<(), Failure> {
     await_ready(|| Ok(Some(is_ready(domain)?.is_none())), || Ok(None))
 }
 
-/// Removes all dirty bitmaps of one image. libvirt could remove them only from a whole chain.
-pub(crate) fn remove_bitmaps(domain: &Domain, image: &Path) -> Result<(), Failure> {
-    let nodes = nodes(domain)?;
-    let names = nodes_of(&nodes, image);
-    for node in items(&nodes).filter(|node| names.contains(&&node["node-name"])) {
-        for name in items(&node["dirty-bitmaps"]).filter_map(|bitmap| bitmap.get("name")) {
-            execute(
-                domain,
-                "block-dirty-bitmap-remove",
-                json!({ "node": node["node-name"], "name": name }),
-            )?;
-        }
-    }
-    Ok(())
-}
-
 /// Whether any of the guest's images has a dirty bitmap of this name.
 pub(crate) fn has_bitmap(domain: &Domain, name: &str) -> Result<bool, Failure> {
     let nodes = nodes(domain)?;

@@ -6,41 +6,36 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::owner::Owner;
-use crate::{Channel, VmId, files::paths, preflight::FILES_CHANNEL};
+use virt::domain::Domain;
+
+use super::{failure::Failure, owner::Owner};
+use crate::{
+    Channel, VmId,
+    files::{at, paths},
+    preflight::FILES_CHANNEL,
+};
 
 pub(crate) const LIBVIRT: &str = "libvirt";
 pub(crate) const MEMORY: &str = "memory";
-pub(crate) const DISKS: &str = "disks";
+/// QEMU's security profile allows sockets in its domain's directory here.
+const DOMAIN_DIRECTORIES: &str = "/var/lib/libvirt/qemu";
 /// The longest VM name that still fits into a socket address.
 const LONGEST_NAME: usize = 48;
 
 /// The sockets that the carrier listens on at the source.
-pub(crate) fn at_source(directory: &Path, vm: VmId, disks: bool) -> Vec<Channel> {
-    channels(directory.join(format!("{vm}-drv")), "out", directory, vm, disks)
+pub(crate) fn at_source(directory: &Path, vm: VmId) -> Vec<Channel> {
+    channels(directory.join(format!("{vm}-drv")), "out", directory, vm)
 }
 
 /// The sockets that the carrier connects to at the destination.
-pub(crate) fn at_destination(
-    libvirt: &Path,
-    directory: &Path,
-    vm: VmId,
-    disks: bool,
-) -> Vec<Channel> {
-    channels(daemon_socket(libvirt), "in", directory, vm, disks)
+pub(crate) fn at_destination(libvirt: &Path, directory: &Path, vm: VmId) -> Vec<Channel> {
+    channels(daemon_socket(libvirt), "in", directory, vm)
 }
 
-/// The paths of memory and disks are equal on both hosts: libvirt has the destination's QEMU bind the path that the
+/// The path of the memory is equal on both hosts: libvirt has the destination's QEMU bind the path that the
 /// source's connects to.
-fn channels(
-    libvirt: PathBuf,
-    files: &str,
-    directory: &Path,
-    vm: VmId,
-    disks: bool,
-) -> Vec<Channel> {
-    let ours =
-        [(FILES_CHANNEL, files), (MEMORY, "q")].into_iter().chain(disks.then_some((DISKS, "n")));
+fn channels(libvirt: PathBuf, files: &str, directory: &Path, vm: VmId) -> Vec<Channel> {
+    let ours = [(FILES_CHANNEL, files), (MEMORY, "q")];
     let ours = ours.map(|(name, suffix)| (name, directory.join(format!("{vm}-{suffix}"))));
     [(LIBVIRT, libvirt)]
         .into_iter()
@@ -52,6 +47,28 @@ fn channels(
 /// A further socket of a migration, beside the carrier's for libvirt. `run_dir` leaves room for a name of four bytes.
 pub(crate) fn beside(libvirt: &Path, vm: VmId, name: &str) -> PathBuf {
     libvirt.with_file_name(format!("{vm}-{name}"))
+}
+
+/// Where the carrier reads back the disk with this number, beside the destination's socket for `files`.
+pub(crate) fn of_disk(files: &Path, number: usize) -> PathBuf {
+    paths::sibling(files, "", &number.to_string())
+}
+
+/// Where a running guest's QEMU may listen. The path has part of the VM's name, and a socket's path is limited. So no name
+/// in it may be longer than libvirt's own `monitor.sock`.
+pub(crate) fn domain_directory(domain: &Domain) -> Result<PathBuf, Failure> {
+    let id = domain.id().ok_or_else(|| Failure::Refused("the VM has been shut off".into()))?;
+    let (prefix, name) = (format!("domain-{id}-"), domain.name()?);
+    // libvirt shortens the VM's name. A power cut leaves directories of earlier boots, with the same numbers.
+    let is_its = |path: &PathBuf| {
+        let short = path.file_name().and_then(|file| file.to_str()?.strip_prefix(&prefix));
+        short.is_some_and(|short| name.starts_with(short))
+    };
+    let top = Path::new(DOMAIN_DIRECTORIES);
+    let entries = fs::read_dir(top).map_err(at(top))?.flatten().map(|entry| entry.path());
+    entries.filter(is_its).max().ok_or_else(|| {
+        Failure::Refused(format!("libvirt has no directory for the VM in {DOMAIN_DIRECTORIES}"))
+    })
 }
 
 /// With modular daemons the traditional socket exists only if the optional virtproxyd runs. libvirt's own clients
@@ -79,10 +96,7 @@ pub(crate) fn files(channels: &[Channel]) -> Option<PathBuf> {
 
 /// The sockets that QEMU itself binds at the destination.
 pub(crate) fn bound_by_qemu(channels: &[Channel]) -> impl Iterator<Item = &Path> {
-    channels
-        .iter()
-        .filter(|channel| [MEMORY, DISKS].contains(&channel.name.as_str()))
-        .map(|channel| channel.path.as_path())
+    channels.iter().filter(|channel| channel.name == MEMORY).map(|channel| channel.path.as_path())
 }
 
 /// Moves QEMU's sockets into `directory`, which is below libvirt's own so that SELinux allows them.
@@ -90,17 +104,12 @@ pub(crate) fn bound_by_qemu(channels: &[Channel]) -> impl Iterator<Item = &Path>
 /// libvirt's AppArmor helper lets each guest use files there that end in `.tunnelmigrate.dest.NAME`. A name that is
 /// too long or would need escaping gets a path that the packaged AppArmor rule allows.
 pub(crate) fn confine(channels: &mut [Channel], directory: &Path, vm: VmId, name: &str) {
-    for channel in channels {
-        let kind = match channel.name.as_str() {
-            MEMORY => 'q',
-            DISKS => 'n',
-            _ => continue,
-        };
+    for channel in channels.iter_mut().filter(|it| it.name == MEMORY) {
         channel.path = directory.join(match fits_stock_apparmor(name) {
             true => {
-                format!("{:.8}-{kind}.tunnelmigrate.dest.{name}", blake3::hash(&vm.0).to_string())
+                format!("{:.8}-q.tunnelmigrate.dest.{name}", blake3::hash(&vm.0).to_string())
             }
-            false => format!("libvirt-{vm}.{kind}"),
+            false => format!("libvirt-{vm}.q"),
         });
     }
 }
@@ -151,7 +160,7 @@ mod tests {
         for (name, stock) in
             [(&*"n".repeat(48), true), (&"n".repeat(49), false), ("a b?/..", false)]
         {
-            let mut channels = at_source(Path::new("/run/lifeboat/moves"), vm, true);
+            let mut channels = at_source(Path::new("/run/lifeboat/moves"), vm);
             confine(&mut channels, Path::new("/run/libvirt/qemu/lifeboat"), vm, name);
             for path in bound_by_qemu(&channels).map(|path| path.to_str().unwrap()) {
                 assert!(path.len() < 107 && !path.contains([' ', '?']), "{path}");

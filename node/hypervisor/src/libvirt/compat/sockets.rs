@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 pub(crate) const JOB_SOCKET: &str = "lifeboat.sock";
 pub(crate) const BITMAP_SOCKET: &str = "lifeboat-bitmaps.sock";
-pub(crate) const INTERIM_SOCKET: &str = "lifeboat-interim.sock";
 
 /// The earlier name for as long as it exists, so that its server is found and stopped.
 pub(crate) fn socket(directory: &Path, name: &str, earlier: &str) -> PathBuf {

@@ -13,7 +13,7 @@ use crate::{
     Channel, VmId,
     libvirt::api::{
         failure::Failure,
-        sockets::{self, DISKS, MEMORY},
+        sockets::{self, MEMORY},
         xml::{self, Query},
     },
 };
@@ -66,7 +66,7 @@ impl Permit {
         // Without a URI, QEMU would listen on a TCP port.
         call.require("migrate_uri")?;
         if has(sys::VIR_MIGRATE_NON_SHARED_DISK | sys::VIR_MIGRATE_NON_SHARED_INC) {
-            call.require("disks_uri")?;
+            return Err(Failure::Refused("libvirt must not copy disks".into()));
         }
         self.check_common(call)?;
         let mut inspector = self.inspector.clone();
@@ -96,11 +96,10 @@ impl Permit {
         for (key, value) in &call.texts {
             let is_allowed = match *key {
                 "migrate_uri" => is_socket(MEMORY, value),
-                "disks_uri" => is_socket(DISKS, value),
                 "destination_name" => *value == self.inspector.name,
                 // Only the source's libvirt uses the second.
                 "destination_xml" | "persistent_xml" => true,
-                key => key.starts_with("migrate_disks"),
+                _ => false,
             };
             if !is_allowed {
                 return Err(Failure::Refused(format!(

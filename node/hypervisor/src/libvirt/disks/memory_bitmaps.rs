@@ -26,6 +26,7 @@ use crate::{
         api::{
             failure::Failure,
             monitor::{self, execute, items},
+            xml::{self, Query},
         },
         needs::Item,
     },
@@ -33,6 +34,8 @@ use crate::{
 
 /// Part of the name of each such bitmap, and of its copies.
 const MARK: &str = "-memory";
+/// Of the NBD server that serves bitmaps while there is no backup job.
+pub(crate) const BITMAP_SOCKET: &str = "lb-map.sock";
 const EXPORT_POLL: Duration = Duration::from_millis(2);
 const EXPORT_ENDS_WITHIN: Duration = Duration::from_secs(5);
 
@@ -84,6 +87,17 @@ impl Nodes {
         };
         let missing = || Failure::Refused(format!("QEMU has no single node for {}", item.name));
         Ok(&top.filter(is_right).ok_or_else(missing)?["node-name"])
+    }
+
+    /// The description of the node that a disk's guest writes to, given the `live` definition.
+    pub(crate) fn of_disk(&self, live: &str, item: &Item) -> Result<&Value, Failure> {
+        let document = xml::parse(live)?;
+        let mut disks = document.root_element().all("devices/disk").into_iter();
+        let disk = disks.find(|it| it.attribute_at("target", "dev") == item.target.as_deref());
+        let names =
+            self.of_index(disk.and_then(|it| it.attribute_at("source", "index")).unwrap_or(""));
+        let node = items(&self.0).find(|it| Some(&&it["node-name"]) == names.first());
+        node.ok_or_else(|| Failure::DiskChanged(item.target.clone().unwrap_or_default()))
     }
 
     /// The nodes that libvirt has made for the image with this number, from the top. A raw one may have only the second.

@@ -1,5 +1,6 @@
 //! Operations on a VM's images that migrations and replicas share.
 
+pub(super) mod activation;
 pub(super) mod bitmaps;
 pub(super) mod memory_bitmaps;
 pub(super) mod overlay;

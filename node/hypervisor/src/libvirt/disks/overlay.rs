@@ -1,8 +1,8 @@
-//! The temporary overlay that a disk has while it migrates onto its replica.
+//! The temporary overlay that a disk has when it arrives on its replica.
 //!
-//! It takes the guest's writes, so that the image below is unchanged and libvirt mirrors the overlay alone. Wherever
-//! the VM ends up, it is merged again. An overlay is known by its name. The persistent definition names it before
-//! the guest writes to it, so a boot after a crash finds those writes.
+//! It takes the guest's writes, so that the replica stays a recovery point until the overlay is merged. An overlay is
+//! known by its name. The persistent definition names it before the guest writes to it, so a boot after a crash finds
+//! those writes. Release 0.4.0 also put overlays on the disks of a source, which are merged in the same way.
 
 use std::{
     fs, io,
@@ -12,7 +12,7 @@ use std::{
 use quick_xml::escape::escape;
 use roxmltree::Node;
 use serde::{Deserialize, Serialize};
-use virt::{domain::Domain, sys};
+use virt::domain::Domain;
 
 use crate::{
     files::{
@@ -29,7 +29,7 @@ use crate::{
             snapshots::{self, Snapshot},
             xml::{self, Query},
         },
-        durable, hold,
+        durable,
         needs::{Item, rewrite, wiring},
     },
 };
@@ -62,36 +62,6 @@ pub(crate) fn path(image: &Path) -> PathBuf {
 /// The overlay that is a `<disk>`'s top image, if it is one.
 pub(crate) fn of_disk<'a>(disk: Node<'a, 'a>) -> Option<&'a str> {
     disk.attribute_at("source", "file").filter(|file| file.ends_with(SUFFIX))
-}
-
-/// Puts an overlay on each of a running guest's `disks`, at one instant.
-pub(crate) fn create(domain: &Domain, disks: &[&Item]) -> Result<(), Failure> {
-    let live = domain.xml_desc(0)?;
-    let document = xml::parse(&live)?;
-    let mut entries = String::new();
-    for disk in document.root_element().all("devices/disk") {
-        let target = disk.attribute_at("target", "dev");
-        let name = escape(target.unwrap_or_default());
-        entries += &match disks.iter().find(|item| item.target.as_deref() == target) {
-            Some(item) => {
-                let file = path(item.path());
-                set_aside(&file).and_then(|()| create_image(item, &file)).map_err(at(&file))?;
-                add_to_definition(domain, disk, &file)?;
-                format!(
-                    "<disk name='{name}' snapshot='external' type='file'><driver type='qcow2'/><source file='{}'/></disk>",
-                    escape(file.to_string_lossy())
-                )
-            }
-            None => format!("<disk name='{name}' snapshot='no'/>"),
-        };
-    }
-    let flags = sys::VIR_DOMAIN_SNAPSHOT_CREATE_DISK_ONLY
-        | sys::VIR_DOMAIN_SNAPSHOT_CREATE_NO_METADATA
-        | sys::VIR_DOMAIN_SNAPSHOT_CREATE_REUSE_EXT
-        | sys::VIR_DOMAIN_SNAPSHOT_CREATE_ATOMIC;
-    let snapshot = format!("<domainsnapshot><disks>{entries}</disks></domainsnapshot>");
-    hold::at("overlay");
-    Ok(domain.create_snapshot_xml(&snapshot, flags).map(drop)?)
 }
 
 /// Puts an overlay on a disk of a VM that is shut off.
@@ -156,7 +126,6 @@ pub(crate) fn create_image(item: &Item, file: &Path) -> io::Result<()> {
     fs::File::open(paths::directory(file))?.sync_all()
 }
 
-/// libvirt would do that only after QEMU has switched.
 fn add_to_definition<'a>(domain: &Domain, live: Node<'a, 'a>, file: &Path) -> Result<(), Failure> {
     let before = definition_of(domain)?;
     let after = rewrite::add_top_image(&before, live, file)?;

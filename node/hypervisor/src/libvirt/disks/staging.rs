@@ -10,7 +10,9 @@ use std::{
 };
 
 use crate::{
-    files::{access::Access, channel::FileChannel, if_present, image, paths, status},
+    files::{
+        access::Access, channel::FileChannel, if_present, image, paths, position::Position, status,
+    },
     libvirt::needs::Item,
     preflight::Mapping,
 };
@@ -21,6 +23,8 @@ const LOCK_POLL: Duration = Duration::from_millis(100);
 pub(crate) struct Staged {
     pub(crate) file: File,
     pub(crate) path: PathBuf,
+    /// What the file had when it was opened, and has no longer.
+    pub(crate) position: Option<Position>,
 }
 
 impl Staged {
@@ -42,7 +46,7 @@ impl Staged {
                     .is_some_and(|named| named.ino() == opened.ino())
             {
                 if opened.is_file() && opened.nlink() == 1 {
-                    return Ok(Self { file, path });
+                    return Ok(Self { position: Position::take(&file)?, file, path });
                 }
                 // Writing to it would change another file too.
                 fs::remove_file(&path)?;
@@ -60,7 +64,7 @@ impl Staged {
         Ok(())
     }
 
-    /// Makes it an empty image for QEMU to mirror the item into.
+    /// Makes it an empty image like the item.
     pub(crate) fn make_empty(&self, item: &Item, size: u64) -> io::Result<()> {
         self.file.set_len(0)?;
         match item.header() {
@@ -76,7 +80,7 @@ impl Staged {
         backing: &Item,
         mapping: &Mapping,
     ) -> io::Result<()> {
-        link(&self.path, item, backing, mapping, item.needs_mirror())
+        link(&self.path, item, backing, mapping, item.is_live_disk())
     }
 }
 

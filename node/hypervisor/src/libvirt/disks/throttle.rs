@@ -16,7 +16,7 @@ use crate::libvirt::api::{
 const RATES: [&str; 6] = ["bps", "bps_rd", "bps_wr", "iops", "iops_rd", "iops_wr"];
 /// Writes per second. The first one passes, and the second waits for 0.9 s.
 const HELD: u64 = 1;
-/// Removing a disk's last limit waits for its mirror's requests, so one that no guest reaches stays until the end.
+/// A limit that no guest reaches. It shows that the other limits are Lifeboat's.
 const UNREACHED: u64 = 999_999_999;
 
 type Limits = Map<String, Value>;
@@ -80,12 +80,7 @@ impl Throttles {
         Vec::from_iter(self.disks.iter().map(release)).into_iter().collect()
     }
 
-    /// Whether a disk was held when they were listed.
-    pub(crate) fn were_held(&self) -> bool {
-        self.disks.iter().any(|it| it.present == writes_per_second(HELD))
-    }
-
-    /// Gives each disk exactly the limits of the definition. Call it when no mirror runs.
+    /// Gives each disk exactly the limits of the definition.
     pub(crate) fn restore(&self, domain: &Domain) -> Result<(), Failure> {
         let is_ours = |it: &&Throttle| {
             it.present == writes_per_second(HELD) || it.present["iops_wr"] == UNREACHED

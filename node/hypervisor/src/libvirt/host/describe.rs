@@ -46,8 +46,24 @@ use crate::{
     replicas::Terms,
 };
 
+/// The same as [`manifest`], for a copy of the disks that a later one may build on.
+pub(crate) fn manifest_to_copy(
+    host: &Host,
+    domain: &Domain,
+    vm: VmId,
+) -> Result<Manifest, Failure> {
+    if !domain.is_active()?
+        && let Err(error) = host.records.stopped.begin(vm, host.has_hook())
+    {
+        tracing::warn!(%vm, %error, "cannot note that it is shut off, so its disks will be compared again");
+    }
+    manifest(host, domain, vm)
+}
+
 /// The manifest without the evidence that [`add_evidence`] adds.
 pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifest, Failure> {
+    // In this order, a start in between cannot go unnoticed.
+    let stopped = host.records.stopped.get(vm);
     let (connection, name, run) = (domain.connect()?, domain.name()?, domain.id());
     let log = names::log_file(&name);
     let last_start = run.is_none().then(|| Sign::read(&log).map(|sign| (log, sign))).flatten();
@@ -55,6 +71,7 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
     let mut manifest = Manifest {
         vm,
         run,
+        stopped: stopped.filter(|_| run.is_none()),
         live_xml: run.map(|_| domain.xml_desc(0)).transpose()?,
         persistent_xml: Some(domain.xml_desc(next_start(domain)?)?),
         items: Vec::new(),
@@ -327,13 +344,11 @@ fn travelling(host: &Host, manifest: &Manifest) -> Option<Travelling> {
     let reversed = terms
         .as_ref()
         .map_or_else(|| Terms::new(site.clone(), name.clone(), 0), |it| it.towards(site, name));
-    // QEMU has not activated the disks of a guest that arrived paused.
-    let is_usable = terms.is_some() && host.activity.unresumed.waited(vm).is_none();
     Some(Travelling {
         reversed,
         pending: host.estimates.pending(vm),
         memory_bytes: host.listed.vm(vm).map_or(0, |known| known.memory),
-        purpose: if is_usable { Purpose::Migration } else { Purpose::FullCopy },
+        purpose: if terms.is_some() { Purpose::Migration } else { Purpose::FullCopy },
         terms,
         obsolete,
         bitmaps,

@@ -24,7 +24,6 @@ use crate::{
     preflight::Finding,
 };
 
-/// The first with synchronous disk mirroring, which no capability shows.
 const OLDEST_LIBVIRT: u32 = 8_000_000;
 /// The link outage that a migration should survive, in seconds.
 const WANTED_KEEPALIVE: i64 = 120;
@@ -45,7 +44,6 @@ pub(crate) fn run(host: &Host, connection: &Connect) -> Result<Vec<Finding>, Fai
     }
     findings.extend(programs::missing());
     findings.extend(programs::lacking_backups(connection, None));
-    findings.extend(connection.hyp_version().ok().and_then(programs::faulty_mirror));
     let read =
         |name: &str| fs::read_to_string(Path::new("/etc/libvirt").join(name)).unwrap_or_default();
     for file in [

@@ -11,6 +11,7 @@ pub(super) mod guests;
 pub(super) mod homes;
 pub(super) mod host_checks;
 pub(super) mod listed;
+mod memory_faults;
 pub(super) mod metadata;
 pub(crate) mod obstacles;
 pub(crate) mod page_sources;
@@ -27,7 +28,7 @@ pub(super) mod volumes;
 mod waiting_boots;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     sync::{Arc, Mutex},
 };
@@ -67,6 +68,9 @@ pub(crate) struct Host {
     pub(crate) failed_boots: failed_boots::FailedBoots,
     pub(crate) waiting_boots: waiting_boots::WaitingBoots,
     pub(crate) tpm_writes: TpmWrites,
+    /// Why the last copy of each VM's earlier recovery points has failed.
+    pub(crate) failed_copies: Mutex<BTreeMap<VmId, String>>,
+    pub(crate) memory_faults: memory_faults::MemoryFaults,
     answers: Arc<guests::Answers>,
     observed: homes::Observed,
     policies: policies::Policies,
@@ -98,6 +102,8 @@ impl Host {
             failed_boots: failed_boots::FailedBoots::default(),
             waiting_boots: waiting_boots::WaitingBoots::default(),
             tpm_writes: TpmWrites::default(),
+            failed_copies: Mutex::default(),
+            memory_faults: memory_faults::MemoryFaults::default(),
             answers: Arc::default(),
             observed: homes::Observed::default(),
             policies: policies::Policies::default(),
@@ -125,6 +131,11 @@ impl Host {
         let mut images = retired::chains(&retired::definition(&self.config.definitions, vm));
         images.extend(self.records.replicas.get(vm).iter().flat_map(|it| &it.needs | &it.needed));
         images
+    }
+
+    /// Whether libvirt has called Lifeboat's hook in this boot. The hook's script creates this file.
+    pub(crate) fn has_hook(&self) -> bool {
+        self.config.run_directory.join("lifeboat-hook").exists()
     }
 
     /// The directory for the sockets of `qemu-nbd`.

@@ -14,7 +14,7 @@ const PROGRAMS: [[&str; 4]; 4] = [
     [
         "qemu-nbd",
         "program-missing",
-        "replicas cannot be kept, and volumes cannot be copied,",
+        "replicas cannot be kept, and disks of running VMs cannot be received,",
         "qemu-utils or qemu-img",
     ],
     ["ip", "program-missing", "test copies with a network cannot start", "iproute2 or iproute"],
@@ -38,35 +38,4 @@ pub(crate) fn lacking_backups(connection: &Connect, emulator: Option<&str>) -> O
             "install QEMU 6.1 or later, and restart those VMs",
         )
     })
-}
-
-/// The versions, as libvirt encodes them, whose disk mirror can miss a write as it begins. Each range ends at the stable
-/// release that has the fix for <https://gitlab.com/qemu-project/qemu/-/issues/3273>.
-const MISS_WRITES: [std::ops::Range<u32>; 3] =
-    [8_001_000..10_000_009, 10_001_000..10_001_005, 10_002_000..10_002_002];
-
-pub(crate) fn faulty_mirror(qemu: u32) -> Option<Finding> {
-    MISS_WRITES.iter().any(|it| it.contains(&qemu)).then(|| {
-        let (major, minor, patch) = (qemu / 1_000_000, qemu / 1000 % 1000, qemu % 1000);
-        Finding::warning(
-            "qemu-loses-writes",
-            format!("QEMU {major}.{minor}.{patch} can lose a guest's writes when a live migration begins to copy a qcow2 disk"),
-            "install QEMU 10.0.9, 10.1.5, 10.2.2 or later, or a build with that fix, and restart the VMs",
-        )
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_stable_branch_has_its_own_first_sound_version() {
-        for faulty in [8_001_000, 8_002_002, 9_002_004, 10_000_008, 10_001_004, 10_002_001] {
-            assert!(faulty_mirror(faulty).is_some(), "{faulty}");
-        }
-        for sound in [0, 7_002_022, 10_000_009, 10_001_005, 10_002_002, 11_000_000] {
-            assert!(faulty_mirror(sound).is_none(), "{sound}");
-        }
-    }
 }

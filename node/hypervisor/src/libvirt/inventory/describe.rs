@@ -168,6 +168,10 @@ fn find(inventory: &Arc<Inventory>, id: VmId, domain: &Domain) -> Result<Found, 
             return Ok(Found::NoVmOfThisHost);
         }
         let policy = Policy { auto_converge: policy.auto_converge && may_throttle(&xml), ..policy };
+        let policy = match inventory.host.memory_faults.is_likely(id, &xml, || versions().qemu) {
+            true => Policy { stop_and_copy: true, post_copy: false, ..policy },
+            false => policy,
+        };
         let vm = Vm { policy, obstacles, ..vm };
         Ok(Found::Vm(Box::new(Described {
             vm,

@@ -37,9 +37,7 @@ use self::{
     relay::Relay,
 };
 use super::{LibvirtConfig, LibvirtHypervisor, Storage};
-use crate::{
-    Copy, Direct, Hypervisor, HypervisorError, HypervisorEvent, MigrationOrder, RunState, VmId,
-};
+use crate::{Copy, Hypervisor, HypervisorError, HypervisorEvent, MigrationOrder, RunState, VmId};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const PROBES_WITHIN: Duration = Duration::from_secs(180);
@@ -132,7 +130,6 @@ impl Lab {
             post_copy: false,
             copy_storage: false,
             shut_off: false,
-            direct: None,
         }
     }
 
@@ -393,18 +390,6 @@ async fn a_guest_paused_on_purpose_runs_again_when_its_move_fails() {
     relay.cut();
     expect(&mut lab.source_events, &HypervisorEvent::GuestResumed(vm)).await;
     lab.settle_after_a_cut(vm).await;
-}
-
-#[tokio::test]
-#[ignore = "needs the lab"]
-async fn a_direct_migration_needs_no_carrier() {
-    let (mut lab, vm) = (Lab::open().await, guest(9));
-    let order = MigrationOrder {
-        direct: Some(Direct { host: "b1".into(), rate: 50_000_000 }),
-        ..lab.order(vm)
-    };
-    lab.source.begin(order).await.unwrap();
-    lab.hand_over(vm).await;
 }
 
 #[tokio::test]

@@ -10,20 +10,20 @@ use std::{
 use tokio::sync::oneshot;
 use virt::{domain::Domain, sys};
 
-use super::{Migrations, barrier::Barrier, planned_disks::PlannedDisks, stale_mirrors};
+use super::{Migrations, barrier::Barrier, planned_disks::PlannedDisks};
 use crate::{
-    Direct, MigrationOrder, VmId,
+    MigrationOrder, VmId,
     libvirt::{
         api::{
             calls,
-            domain::{may_throttle, outgoing_job},
+            domain::{definition_of, may_throttle, outgoing_job},
             failure::Failure,
             link,
             raw::{
                 self,
                 Parameter::{Integer, Text, Unsigned},
             },
-            sockets::{self, DISKS, LIBVIRT, MEMORY},
+            sockets::{self, LIBVIRT, MEMORY},
             switchover::{self, Terms},
         },
         hold,
@@ -46,7 +46,7 @@ const BEFORE_POST_COPY: u64 = 1;
 /// What one thread of QEMU or of the carrier can be expected to carry: 8 Gbit/s.
 const BYTES_PER_SEC_PER_CONNECTION: u64 = 1_000_000_000;
 const FEWEST_CONNECTIONS: u64 = 4;
-/// The carrier takes 64 for a migration, which must include its disks.
+/// The carrier takes 64 for a migration.
 const MOST_CONNECTIONS: u64 = 32;
 
 /// How often libvirt is asked whether it has locked the VM.
@@ -72,14 +72,8 @@ pub(super) struct Offer {
 pub(super) struct StoragePlan {
     /// The disks for which all of this holds. `None` if the drivers have agreed on nothing.
     pub(super) planned: Option<PlannedDisks>,
-    /// The targets of the disks to mirror. Their images exist at the destination.
-    pub(super) mirrored: Vec<String>,
-    /// Those of them whose zeros are sent as holes. Their images are new and empty.
-    pub(super) thin: Vec<String>,
-    /// Whether some have backing images, which the destination has too.
-    pub(super) top_only: bool,
-    /// Whether the guest's writes wait for the mirror.
-    pub(super) synchronous: bool,
+    /// Whether the guest must stand still from the start, because its QEMU would lose writes to its memory.
+    pub(super) pauses: bool,
     /// Whether it has shared files, which libvirt refuses on file systems that it does not know to be shared.
     pub(super) sharing_proven: bool,
     /// The socket through which libvirt must reach the destination, in place of the carrier's.
@@ -87,21 +81,16 @@ pub(super) struct StoragePlan {
     /// The definitions for the destination, where they differ from the source's.
     pub(super) live_xml: Option<String>,
     pub(super) persistent_xml: Option<String>,
-}
-
-/// How libvirt reaches the destination's libvirt.
-#[derive(Debug, PartialEq, Eq)]
-enum Destination {
-    Socket(PathBuf),
-    Direct { uri: String },
+    /// The source's definition from which that one was made.
+    pub(super) source_xml: Option<String>,
 }
 
 /// What `virDomainMigrateToURI3` is called with.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Call {
-    destination: Destination,
-    memory: Option<String>,
-    disks: Option<String>,
+    /// The socket through which libvirt reaches the destination's libvirt.
+    destination: PathBuf,
+    memory: String,
     /// MiB per second.
     bandwidth: u64,
     flags: u32,
@@ -119,30 +108,17 @@ impl Call {
     ///
     /// # Errors
     ///
-    /// If the order names no way to the destination, or wants a post-copy that nothing holds back until its guest
-    /// goes ahead.
+    /// If the order names no way to the destination, or wants a post-copy with copied disks.
     pub(super) fn new(order: &MigrationOrder) -> Result<Self, String> {
         let mut flags = sys::VIR_MIGRATE_LIVE
             | sys::VIR_MIGRATE_PEER2PEER
             | sys::VIR_MIGRATE_PERSIST_DEST
             | if order.post_copy { sys::VIR_MIGRATE_POSTCOPY } else { sys::VIR_MIGRATE_PAUSED };
-        if order.post_copy && (order.direct.is_some() || order.copy_storage) {
-            return Err("post-copy needs the carrier and shared storage".into());
+        if order.post_copy && order.copy_storage {
+            return Err("post-copy needs shared storage".into());
         }
         if order.auto_converge {
             flags |= sys::VIR_MIGRATE_AUTO_CONVERGE;
-        }
-        if let Some(Direct { host, rate }) = &order.direct {
-            return Ok(Self {
-                destination: Destination::Direct { uri: format!("qemu+tcp://{host}/system") },
-                // Else libvirt asks the destination for its name, which may lead nowhere from here.
-                memory: Some(format!("tcp://{host}")),
-                disks: None,
-                bandwidth: (rate / (1024 * 1024)).max(1),
-                flags,
-                connections: None,
-                storage: StoragePlan::default(),
-            });
         }
         let path = |name: &str| {
             let channel = order.channels.iter().find(|channel| channel.name == name);
@@ -150,11 +126,9 @@ impl Call {
                 .map(|channel| &channel.path)
                 .ok_or_else(|| format!("the request has no channel for {name}"))
         };
-        let disks = if order.copy_storage { Some(unix(path(DISKS)?)) } else { None };
         Ok(Self {
-            destination: Destination::Socket(path(LIBVIRT)?.clone()),
-            memory: Some(unix(path(MEMORY)?)),
-            disks,
+            destination: path(LIBVIRT)?.clone(),
+            memory: unix(path(MEMORY)?),
             bandwidth: if order.post_copy { BEFORE_POST_COPY } else { UNLIMITED },
             flags,
             connections: None,
@@ -162,7 +136,7 @@ impl Call {
         })
     }
 
-    /// Uses multifd if it is given the link's capacity. That ignores libvirt's rate limit, which post-copy and direct migration depend on.
+    /// Uses multifd if it is given the link's capacity. That ignores libvirt's rate limit, which post-copy depends on.
     pub(super) fn parallel_for(mut self, capacity: Option<u64>) -> Self {
         self.connections =
             capacity.filter(|_| self.bandwidth == UNLIMITED).map(parallel_connections);
@@ -172,23 +146,10 @@ impl Call {
         self
     }
 
-    /// Without a list libvirt would mirror every writable disk, shared ones onto themselves. So the flag for
-    /// mirroring is set only together with one.
+    /// libvirt takes all disks for shared, and copies none.
     pub(super) fn with_storage(mut self, storage: StoragePlan) -> Self {
-        if storage.mirrored.is_empty() {
-            self.disks = None;
-        } else {
-            self.flags |= if storage.top_only {
-                sys::VIR_MIGRATE_NON_SHARED_INC
-            } else {
-                sys::VIR_MIGRATE_NON_SHARED_DISK
-            };
-            if storage.synchronous {
-                self.flags |= sys::VIR_MIGRATE_NON_SHARED_SYNCHRONOUS_WRITES;
-            }
-        }
         if let Some(gate) = &storage.gate {
-            self.destination = Destination::Socket(gate.clone());
+            self.destination.clone_from(gate);
         }
         if storage.sharing_proven || storage.gate.is_some() {
             self.flags |= sys::VIR_MIGRATE_UNSAFE;
@@ -252,49 +213,24 @@ impl Call {
             }
             result => result,
         };
-        let (disks, result) = (&self.storage.mirrored, result.map_err(|it| it.to_string()));
-        if result.as_ref().is_err_and(|it| stale_mirrors::are_likely(&domain, disks, it))
-            && let Err(failure) = stale_mirrors::remove(&domain, disks)
-        {
-            tracing::warn!(%vm, %failure, "the mirror of an earlier migration was not removed");
-        }
-        result
+        result.map_err(|it| it.to_string())
     }
 
     /// Migrates the guest, unless it has other disks than planned when libvirt has locked it.
     fn migrate_as_planned(&self, domain: &Domain, vm: VmId, terms: Terms) -> Result<(), Failure> {
         hold::at("migrate");
-        match &self.destination {
-            Destination::Socket(socket) => {
-                let barrier = Barrier::at(sockets::beside(socket, vm, "wait"));
-                let uri = format!("qemu+unix:///system?socket={}", barrier.socket().display());
-                let closed = barrier.close()?;
-                self.migrate_beside_check(domain, &uri, terms, |checked| {
-                    checked.and_then(|()| Ok(closed.open(socket)?))
-                })
-            }
-            // Nothing can hold this connection back.
-            Destination::Direct { uri } => {
-                self.migrate_beside_check(domain, uri, terms, |checked| {
-                    checked.inspect_err(|_| drop(raw::abort_job(domain)))
-                })
-            }
-        }
-    }
-
-    /// `act` gets the result of the check, and lets the migration go on or fail. Without a job, it is only dropped.
-    fn migrate_beside_check(
-        &self,
-        domain: &Domain,
-        uri: &str,
-        terms: Terms,
-        act: impl FnOnce(Result<(), Failure>) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+        let barrier = Barrier::at(sockets::beside(&self.destination, vm, "wait"));
+        let uri = format!("qemu+unix:///system?socket={}", barrier.socket().display());
+        let closed = barrier.close()?;
         thread::scope(|scope| {
             let thread = thread::Builder::new().name("libvirt-migrate".into());
-            let call = thread.spawn_scoped(scope, || self.migrate(domain, uri, terms))?;
-            let checked = self.check_under_lock(domain, || call.is_finished());
-            let checked = checked.transpose().map_or(Ok(()), act);
+            let call = thread.spawn_scoped(scope, || self.migrate(domain, &uri, terms))?;
+            let checked = self.check_under_lock(domain, || call.is_finished()).transpose();
+            // Dropping the barrier makes the migration fail.
+            let open = |checked: Result<(), Failure>| {
+                checked.and_then(|()| Ok(closed.open(&self.destination)?))
+            };
+            let checked = checked.map_or(Ok(()), open);
             let called = call.join().expect("the migration call does not panic");
             // libvirt knows only that it could not connect.
             called.or_else(|error| checked.and(Err(error.into())))
@@ -314,17 +250,29 @@ impl Call {
             thread::sleep(LOCK_POLL);
         }
         hold::at("locked");
+        if self
+            .storage
+            .source_xml
+            .as_ref()
+            .is_some_and(|it| definition_of(domain).as_ref().ok() != Some(it))
+        {
+            return Err(Failure::Changed("its definition".into()));
+        }
         let live = domain.xml_desc(0)?;
-        self.storage.planned.iter().try_for_each(|it| it.check(&live)).map(Some)
+        self.storage.planned.iter().try_for_each(|it| it.check(&live))?;
+        // libvirt resumes a guest that is paused under this lock, if the migration fails.
+        if self.storage.pauses {
+            domain.suspend()?;
+        }
+        Ok(Some(()))
     }
 
     fn migrate(&self, domain: &Domain, uri: &str, terms: Terms) -> Result<(), virt::error::Error> {
         let slows = self.flags & sys::VIR_MIGRATE_AUTO_CONVERGE != 0;
         let slowdown = |per_cent| slows.then_some(Integer(per_cent));
-        let mut parameters = vec![
+        let parameters = [
             (sys::VIR_MIGRATE_PARAM_PARALLEL_CONNECTIONS, self.connections.map(Integer)),
-            (sys::VIR_MIGRATE_PARAM_URI, self.memory.as_deref().map(Text)),
-            (sys::VIR_MIGRATE_PARAM_DISKS_URI, self.disks.as_deref().map(Text)),
+            (sys::VIR_MIGRATE_PARAM_URI, Some(Text(&self.memory))),
             (sys::VIR_MIGRATE_PARAM_PERSIST_XML, self.storage.persistent_xml.as_deref().map(Text)),
             (sys::VIR_MIGRATE_PARAM_DEST_XML, self.storage.live_xml.as_deref().map(Text)),
             (sys::VIR_MIGRATE_PARAM_BANDWIDTH, Some(Unsigned(self.bandwidth))),
@@ -332,12 +280,6 @@ impl Call {
             (sys::VIR_MIGRATE_PARAM_AUTO_CONVERGE_INITIAL, slowdown(FIRST_SLOWDOWN)),
             (sys::VIR_MIGRATE_PARAM_AUTO_CONVERGE_INCREMENT, slowdown(FURTHER_SLOWDOWN)),
         ];
-        for (name, disks) in [
-            (sys::VIR_MIGRATE_PARAM_MIGRATE_DISKS, &self.storage.mirrored),
-            (sys::VIR_MIGRATE_PARAM_MIGRATE_DISKS_DETECT_ZEROES, &self.storage.thin),
-        ] {
-            parameters.extend(disks.iter().map(|disk| (name, Some(Text(disk)))));
-        }
         raw::migrate(domain, uri, &parameters, self.flags)
     }
 }
@@ -356,14 +298,13 @@ pub(crate) mod tests {
         let directory = std::path::Path::new("/run/lifeboat");
         MigrationOrder {
             vm: VM,
-            channels: crate::libvirt::sockets::at_source(directory, VM, copy_storage),
+            channels: crate::libvirt::sockets::at_source(directory, VM),
             max_downtime_ms: 300,
             share: None,
             auto_converge: true,
             post_copy: false,
             copy_storage,
             shut_off: false,
-            direct: None,
         }
     }
 
@@ -373,9 +314,8 @@ pub(crate) mod tests {
         assert_eq!(
             Call::new(&order(true)),
             Ok(Call {
-                destination: Destination::Socket(format!("{name}-drv").into()),
-                memory: Some(format!("unix://{name}-q")),
-                disks: Some(format!("unix://{name}-n")),
+                destination: format!("{name}-drv").into(),
+                memory: format!("unix://{name}-q"),
                 bandwidth: UNLIMITED,
                 flags: 1 | 2 | 8 | 32 | 8192,
                 connections: None,
@@ -400,37 +340,13 @@ pub(crate) mod tests {
         let call = Call::new(&order).unwrap();
         assert_eq!(call.flags & (sys::VIR_MIGRATE_PAUSED | sys::VIR_MIGRATE_UNDEFINE_SOURCE), 0);
         assert_eq!(call.bandwidth, 1);
-        let direct = Some(Direct { host: "b1".to_owned(), rate: 1 });
-        assert!(Call::new(&MigrationOrder { direct, ..order }).is_err());
-    }
-
-    #[test]
-    fn a_direct_migration_is_limited_in_whole_mebibytes() {
-        for (rate, expect) in [(1, 1), (1024 * 1024, 1), (25_000_000, 23)] {
-            let direct = Some(Direct { host: "[fd00::1]".to_owned(), rate });
-            let call = Call::new(&MigrationOrder { direct, ..order(false) }).unwrap();
-            let uri = "qemu+tcp://[fd00::1]/system".into();
-            assert_eq!(call.destination, Destination::Direct { uri });
-            assert_eq!((call.bandwidth, call.memory), (expect, Some("tcp://[fd00::1]".to_owned())));
-        }
+        assert!(Call::new(&MigrationOrder { copy_storage: true, ..order }).is_err());
     }
 
     #[test]
     fn an_order_without_its_channels_is_refused() {
         let order = MigrationOrder { channels: Vec::new(), ..order(false) };
         assert_eq!(Call::new(&order), Err("the request has no channel for libvirt".into()));
-    }
-
-    #[test]
-    fn disks_are_mirrored_only_by_an_explicit_list() {
-        let call = |mirrored| {
-            Call::new(&order(true))
-                .unwrap()
-                .with_storage(StoragePlan { mirrored, ..StoragePlan::default() })
-        };
-        let (none, one) = (call(Vec::new()), call(vec!["vda".into()]));
-        assert_eq!(one.flags & !none.flags, sys::VIR_MIGRATE_NON_SHARED_DISK);
-        assert!(none.disks.is_none() && one.disks.is_some());
     }
 
     #[test]

@@ -14,7 +14,6 @@ mod receive;
 mod securing;
 mod send;
 mod source;
-mod stale_mirrors;
 mod trial;
 pub(super) mod withdrawal;
 

@@ -28,7 +28,6 @@ use crate::{
         durable, hold,
         host::{Host, autostart, homes},
         records::arrival::Absence,
-        replicas::interim,
     },
 };
 
@@ -60,12 +59,9 @@ impl Migrations {
             unless_recovered(&migrations.host, connection, vm, || Ok(()))?;
             let listen = |socket: std::path::PathBuf| {
                 let (host, channels) = (Arc::downgrade(&migrations.host), channels.clone());
-                migrations.host.activity.resumable.set(vm, None)?;
-                migrations.host.activity.incoming.listen(vm, &socket, move |channel, is_first| {
-                    host.upgrade().map_or(Ok(()), |host| match is_first {
-                        true => receive::run(&host, vm, channel, &channels, owner),
-                        false => interim::receive_again(&host, vm, channel),
-                    })
+                migrations.host.activity.incoming.listen(vm, &socket, move |channel| {
+                    let run = |host| receive::run(&host, vm, channel, &channels, owner);
+                    host.upgrade().map_or(Ok(()), run)
                 })
             };
             sockets::prepare_for_qemu(&channels, owner)

@@ -88,20 +88,15 @@ pub(super) async fn restore(host: &Host, vm: VmId) {
 /// Whether a guest that stood still all the time from one word of its job to the next was paused by
 /// its owner.
 fn is_owners(before: &Job, now: &Job, max_downtime_ms: u64) -> bool {
-    let flows = sent(now) > sent(before);
+    let flows = now.memory_processed > before.memory_processed;
     flows && is_early(before, max_downtime_ms) && is_early(now, max_downtime_ms)
 }
 
 /// Whether QEMU would not stop a guest yet for the switchover of its migration.
 fn is_early(job: &Job, max_downtime_ms: u64) -> bool {
     let switches_at = job.memory_rate.saturating_mul(max_downtime_ms) / 1000;
-    let only_disks = job.memory_total == 0 && job.disk_remaining > 0;
     let much_is_left = job.memory_remaining > switches_at.saturating_mul(2) + SLACK;
-    job.kind == sys::VIR_DOMAIN_JOB_UNBOUNDED && (only_disks || much_is_left)
-}
-
-fn sent(job: &Job) -> u64 {
-    job.memory_processed + job.disk_processed
+    job.kind == sys::VIR_DOMAIN_JOB_UNBOUNDED && much_is_left
 }
 
 #[cfg(test)]
@@ -122,12 +117,6 @@ mod tests {
         }
     }
 
-    fn disks(processed: u64) -> Job {
-        let kind = sys::VIR_DOMAIN_JOB_UNBOUNDED;
-        let (disk_processed, disk_remaining) = (processed * MIB, (32 - processed) * MIB);
-        Job { kind, disk_total: 32 * MIB, disk_processed, disk_remaining, ..Job::default() }
-    }
-
     /// Of a move that waits in its switchover.
     fn nothing() -> Job {
         Job { kind: sys::VIR_DOMAIN_JOB_UNBOUNDED, ..Job::default() }
@@ -136,7 +125,6 @@ mod tests {
     #[test]
     fn what_flows_long_before_the_switchover_flows_of_a_guest_that_its_owner_paused() {
         assert!(is_owners(&memory(100, 600), &memory(117, 583), 300));
-        assert!(is_owners(&disks(3), &disks(9), 300), "only disks were copied so far");
     }
 
     #[test]
@@ -150,7 +138,6 @@ mod tests {
     fn what_does_not_flow_proves_nothing() {
         let stopped = memory(100, 600);
         assert!(!is_owners(&stopped, &stopped, 300), "an outage, or figures from before");
-        assert!(!is_owners(&disks(32), &disks(32), 300));
         assert!(!is_owners(&nothing(), &nothing(), 300));
         assert!(!is_owners(&nothing(), &memory(993, 7), 300));
     }

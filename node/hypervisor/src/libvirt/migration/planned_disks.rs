@@ -3,10 +3,7 @@
 //! Until libvirt locks the VM, an administrator can attach a disk, take a snapshot or merge images. The destination would
 //! then open other images than the guest has. A check under that lock holds until the migration ends.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-};
+use std::collections::BTreeMap;
 
 use roxmltree::Node;
 
@@ -19,8 +16,6 @@ use crate::libvirt::api::{
 pub(super) struct PlannedDisks {
     /// The live definition from which the transfer was made.
     pub(super) definition: String,
-    /// The overlays that the transfer has added since, by their disks' targets.
-    pub(super) overlays: BTreeMap<String, PathBuf>,
 }
 
 impl PlannedDisks {
@@ -32,17 +27,9 @@ impl PlannedDisks {
             return Err(Failure::Changed("its state".into()));
         }
         let (planned, present) = (disks(then), disks(now));
-        let images_now = |target: &str| {
-            let disk = *present.get(target)?;
-            match self.overlays.get(target) {
-                None => Some(images(disk)),
-                Some(overlay) => {
-                    let top = disk.attribute_at("source", "file").map(Path::new);
-                    (top == Some(overlay)).then(|| images(disk).into_iter().skip(1).collect())
-                }
-            }
+        let differs = |it: &&&str| {
+            planned.get(**it).copied().map(images) != present.get(**it).copied().map(images)
         };
-        let differs = |it: &&&str| planned.get(**it).copied().map(images) != images_now(it);
         match planned.keys().chain(present.keys()).find(differs) {
             Some(target) => Err(Failure::DiskChanged((*target).into())),
             None => Ok(()),
@@ -84,31 +71,27 @@ mod tests {
     #[test]
     fn any_other_image_or_disk_is_named() {
         let (clone, data) = (&[("clone", 2), ("base", 3)][..], &[("data", 1)][..]);
-        let overlaid = &[("overlay", 4), ("data", 1)][..];
-        let planned = PlannedDisks {
-            definition: definition(7, &[("vda", clone), ("vdb", data)]),
-            overlays: [("vdb".into(), "overlay".into())].into(),
-        };
+        let planned = PlannedDisks { definition: definition(7, &[("vda", clone), ("vdb", data)]) };
         let changed = |disks: &[(&str, &[(&str, u32)])]| match planned.check(&definition(7, disks))
         {
             Ok(()) => None,
             Err(Failure::DiskChanged(target)) => Some(target),
             Err(failure) => panic!("{failure}"),
         };
-        assert_eq!(changed(&[("vda", clone), ("vdb", overlaid)]), None);
+        assert_eq!(changed(&[("vda", clone), ("vdb", data)]), None);
         for vda in [
             &[("snapshot", 5), ("clone", 2), ("base", 3)][..],
             &[("base", 3)],
             &[("clone", 2)],
             &[("clone", 5), ("base", 6)],
         ] {
-            assert_eq!(changed(&[("vda", vda), ("vdb", overlaid)]).unwrap(), "vda");
+            assert_eq!(changed(&[("vda", vda), ("vdb", data)]).unwrap(), "vda");
         }
-        for vdb in [data, &[("snapshot", 5), ("data", 1)], &[("overlay", 4)]] {
+        for vdb in [&[("snapshot", 5), ("data", 1)][..], &[("data", 4)]] {
             assert_eq!(changed(&[("vda", clone), ("vdb", vdb)]).unwrap(), "vdb");
         }
-        assert_eq!(changed(&[("vdb", overlaid)]).unwrap(), "vda");
-        let attached = [("vda", clone), ("vdb", overlaid), ("vdc", &[("new", 5)])];
+        assert_eq!(changed(&[("vdb", data)]).unwrap(), "vda");
+        let attached = [("vda", clone), ("vdb", data), ("vdc", &[("new", 5)])];
         assert_eq!(changed(&attached).unwrap(), "vdc");
         assert!(planned.check(&definition(8, &attached[..2])).is_err());
     }

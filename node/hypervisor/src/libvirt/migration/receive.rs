@@ -1,13 +1,20 @@
 //! The destination's side of a migration's transfer.
 
-use std::{io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc};
 
 use virt::sys;
 
 use super::trial;
 use crate::{
     Channel, VmId,
-    files::{at, channel::FileChannel, image, paths, status::stamp_at},
+    files::{
+        at,
+        chain::Layer,
+        channel::FileChannel,
+        export::{Export, Mode},
+        image, paths,
+        status::stamp_at,
+    },
     libvirt::{
         activity::phase::Work,
         admission::{self, confinement},
@@ -16,6 +23,7 @@ use crate::{
         disks::{
             overlay,
             staging::{self, Staged},
+            volume::Opener,
         },
         durable,
         host::{Host, homes, residents::Freshness},
@@ -26,13 +34,9 @@ use crate::{
             rewrite::Rewrite,
         },
         records::arrival::{Arrival, Placed},
-        replicas::{
-            interim,
-            mirror::{self, Target},
-            update,
-        },
+        replicas::{interim, update},
         transfer::{
-            Finish, Request, overwrite,
+            Finish, Request, batches, overwrite,
             receiver::{Ready, Receiver, check_unchanged},
         },
     },
@@ -48,20 +52,24 @@ pub(super) fn run(
     let waits = |_| channel.check_open().is_ok();
     let turn = host.activity.begin_while(vm, Work::Migration, &Arc::default(), waits)?;
     update::settle_replacements(host, vm)?;
-    let mirrored = Receiver::accept(host, vm, channel, qemu, false)?.receive(channels)?;
+    let accepted = Receiver::accept(host, vm, channel, qemu, false)?;
+    let receiver = Receiver { socket: sockets::files(channels), ..accepted };
+    let copies = receiver.receive(channels)?;
     drop(turn);
-    if !mirrored.is_empty() {
-        return Ok(mirror::receive(host, vm, channel, &mirrored)?);
+    if copies.is_empty() {
+        return Ok(());
     }
-    if host.records.replicas.contains(vm) {
-        host.activity.resumable.set(vm, sockets::files(channels).as_deref())?;
-    }
-    Ok(interim::receive(host, vm, channel)?)
+    let has_replica = |index: &usize| {
+        receiver.decision.actions[*index].placement().is_some_and(|to| to.replica.is_some())
+    };
+    let replicated = Vec::from_iter(copies.keys().copied().filter(has_replica));
+    let mut points = interim::Points::new(host, &receiver.manifest, &replicated);
+    Ok(batches::receiver::receive(channel, copies, &mut points)?)
 }
 
 impl Receiver<'_> {
-    /// Gives the disks whose later writes come in batches.
-    fn receive(&self, channels: &[Channel]) -> Result<Vec<Target>, Failure> {
+    /// Gives the disks whose later writes come in batches, by the index of their item.
+    fn receive(&self, channels: &[Channel]) -> Result<BTreeMap<usize, Export>, Failure> {
         let (mut ready, lineage) = update::obtain_all(self)?;
         let replicated = self.manifest.items.iter().zip(&self.decision.actions);
         for (item, to) in replicated.filter_map(|(item, action)| Some((item, action.placement()?)))
@@ -80,8 +88,6 @@ impl Receiver<'_> {
         self.channel.send(&Request::Done)?;
 
         let finish: Finish = self.channel.receive()?;
-        let mirrored =
-            finish.mirrored.iter().map(|it| self.target(it)).collect::<Result<_, _>>()?;
         self.place(ready, &finish, lineage)?;
         for directory in &self.decision.directories {
             staging::create_directory(directory, None, None).map_err(at(directory))?;
@@ -104,24 +110,28 @@ impl Receiver<'_> {
             }
             None => self.prepare_for_guest().and_then(|()| self.permit(inspector, channels))?,
         }
+        let copies = self.open_live_disks()?;
         self.channel.send(&())?;
-        Ok(mirrored)
+        Ok(copies)
     }
 
-    /// The overlay on a replica, or else the raw file that a volume has become.
-    fn target(&self, name: &str) -> Result<Target, Failure> {
-        let mut decided = self.manifest.items.iter().zip(&self.decision.actions);
-        let target =
-            decided.find(|(it, _)| it.name == name && it.changing).and_then(|(item, action)| {
-                let to = action.placement()?;
-                let (file, format) = match to.replica {
-                    Some(_) => (overlay::path(&to.path), "qcow2"),
-                    None => self.manifest.volume_of(item).map(|_| (to.path.clone(), "raw"))?,
-                };
-                let size = item.virtual_size()?.next_multiple_of(512);
-                Some(Target { name: name.into(), file, format: format.into(), size })
-            });
-        target.ok_or_else(|| Failure::Refused("the source would mirror an unknown disk".into()))
+    /// Opens the images that the arriving guest will write to, unless they are shared.
+    fn open_live_disks(&self) -> Result<BTreeMap<usize, Export>, Failure> {
+        let mut copies = BTreeMap::new();
+        let decided = self.manifest.items.iter().zip(&self.decision.actions).enumerate();
+        for (index, (_, action)) in decided.filter(|(_, (item, _))| item.is_live_disk()) {
+            let copy = match action {
+                Action::Copy(to) if to.replica.is_some() => {
+                    self.serve(index, &Layer::qcow2(&overlay::path(&to.path)), false)?
+                }
+                Action::Copy(to) => self.open_copy(index, &to.path)?,
+                Action::Restore(volume) => Opener::new(&self.connection, volume)?
+                    .open(&self.host.nbd_sockets(), Mode::Write)?,
+                _ => continue,
+            };
+            copies.insert(index, copy);
+        }
+        Ok(copies)
     }
 
     /// Has what swtpm writes during the migration reach the disk at once.
@@ -141,7 +151,7 @@ impl Receiver<'_> {
             .issue(&self.host.config.run_directory)?)
     }
 
-    /// A disk's replica under the disk's name, and for a running guest an empty overlay for QEMU to mirror into.
+    /// A disk's replica under the disk's name, and for a running guest an empty overlay for its batches.
     fn stage_replica<'p>(&self, item: &Item, to: &'p Placement) -> io::Result<Vec<Ready<'p>>> {
         let Some((replica, local)) = to.replica.as_ref().zip(item.local()) else {
             return Ok(Vec::new());

@@ -1,7 +1,6 @@
 //! The source's side of a transfer. Never writes to a VM's files.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::Arc,
     thread,
@@ -14,7 +13,7 @@ use virt::{connect::Connect, domain::Domain, sys};
 use super::{Migrations, call::StoragePlan, planned_disks::PlannedDisks, power};
 use crate::{
     MigrationOrder, VmId,
-    files::{at, channel::FileChannel, sharing::Probes, store},
+    files::{at, channel::FileChannel, nbd::Context, sharing::Probes, store},
     libvirt::{
         activity::outgoing::{Sent, Transfer},
         api::{
@@ -31,15 +30,12 @@ use crate::{
         host::{Host, describe, homes, residents::Freshness},
         needs::{self, Item, Kind, Local, Manifest, rewrite},
         records::departure::Departure,
-        replicas::{
-            handover, interim,
-            mirror::{Guest, Mirror},
-            sender::Sender,
-            tracking, unmerged,
-        },
+        replicas::{handover, sender::Sender, unmerged},
         support::lock,
         transfer::{
-            Acceptance, Finish, blocks,
+            Acceptance, Finish,
+            batches::{Batches, Guest, pass},
+            blocks,
             sender::{Disks, offer, serve},
         },
     },
@@ -60,21 +56,13 @@ pub(crate) async fn run(
     let (sender, receiver) = oneshot::channel();
     let work = move || {
         let (result, onward) = match exchange(&migrations, &order, &socket, &transfer) {
-            Ok((sent, plan, channel, later)) => (Ok((sent, plan)), Some((channel, later))),
+            Ok((sent, plan, channel, batches)) => (Ok((sent, plan)), Some((channel, batches))),
             Err(failure) => (Err(failure), None),
         };
         // Nobody waits if the driver was dropped.
         let _ = sender.send(transfer.check().map_err(Failure::from).and(result));
-        let (host, vm, transfer) = (&*migrations.host, order.vm, &*transfer);
-        match onward {
-            Some((ref channel, Later::Points { ref overlays, takes_changes })) => {
-                let socket = takes_changes.then_some(&*socket);
-                interim::send(interim::Migration { host, vm, overlays, transfer, channel }, socket);
-            }
-            Some((channel, Later::Batches { mirror, has_company })) => {
-                mirror.run(&channel, has_company)
-            }
-            Some((_, Later::Nothing)) | None => {}
+        if let Some((channel, Some(batches))) = onward {
+            batches.run(&channel);
         }
         transfer.disconnect();
     };
@@ -85,22 +73,15 @@ pub(crate) async fn run(
     receiver.await.map_err(|error| error.to_string())?.map_err(|failure| failure.to_string())
 }
 
-/// What goes over the channel while libvirt migrates the guest.
-enum Later<'a> {
-    Nothing,
-    Points { overlays: Vec<PathBuf>, takes_changes: bool },
-    Batches { mirror: Box<Mirror<'a>>, has_company: bool },
-}
-
+/// Also gives the batches that go over the channel while libvirt migrates the guest.
 fn exchange<'a>(
     migrations: &'a Migrations,
     order: &MigrationOrder,
     socket: &Path,
     transfer: &'a Transfer,
-) -> Result<(Sent, StoragePlan, FileChannel, Later<'a>), Failure> {
+) -> Result<(Sent, StoragePlan, FileChannel, Option<Batches<'a>>), Failure> {
     let (vm, connection) = (order.vm, link::open(&migrations.host.config.uri)?);
     let domain = find(&connection, vm)?;
-    migrations.host.activity.resumable.set(vm, None)?;
     let boots = lock(&migrations.restarting).remove(&vm) && order.shut_off;
     // This copy is the VM until the handover. Storage that fails is one more reason to leave.
     if let Some(Err(failure)) = order.shut_off.then(|| durable::sync_vm(&domain)) {
@@ -114,7 +95,7 @@ fn exchange<'a>(
     let first_definition = domain.xml_desc(0)?;
     let mut manifest = Manifest {
         copy_storage: order.copy_storage,
-        ..describe::manifest(&migrations.host, &domain, vm)?
+        ..describe::manifest_to_copy(&migrations.host, &domain, vm)?
     };
     unmerged::refuse_reading(&migrations.host, &manifest)?;
     homes::record(&migrations.host, &domain, &mut manifest, Duration::ZERO)?;
@@ -133,124 +114,127 @@ fn exchange<'a>(
         Freshness::Now,
     )?;
     let channel = transfer.connect(socket).map_err(at(socket))?;
-    let Acceptance { assessment, rewrite, mirrors_holes, takes_changes, takes_batches, .. } =
-        offer(&migrations.host, &channel, &mut manifest)?;
+    let Acceptance { assessment, rewrite, .. } = offer(&migrations.host, &channel, &mut manifest)?;
     drop(probes);
     migrations.host.estimates.learn(vm, std::slice::from_ref(&assessment));
-    let mut sent = Sent {
-        manifest,
-        snapshots,
-        assessment,
-        rewrite,
-        handover: None,
-        synchronized: BTreeSet::new(),
-    };
+    let mut sent = Sent { manifest, snapshots, assessment, rewrite, handover: None };
 
-    let bytes = |mirrored| {
-        sent.with(Disposition::Copy)
-            .filter(|(item, _)| item.needs_mirror() == mirrored && !sent.has_replica(item))
-            .map(|(_, local)| local.allocated)
-            .sum::<u64>()
-    };
-    let replicated = sent.assessment.files.iter().filter(|file| file.replica);
-    let lacking: u64 = replicated.map(|file| file.bytes).sum();
-    transfer.expect(bytes(false) + lacking, bytes(true), memory_bytes);
-    // Without the carrier, libvirt's connection cannot go through a gate.
-    let libvirt = order.channels.iter().find(|it| it.name == LIBVIRT).filter(|_| {
-        takes_batches && order.direct.is_none() && !order.shut_off && sent.manifest.is_on_files()
-    });
-    let Sent { manifest, assessment, handover, synchronized, .. } = &mut sent;
-    let mut guest: Option<Guest> = None;
-    let open = |guest: Option<Guest>| {
-        transfer.depend_on_daemon();
-        guest.map_or_else(|| Guest::open(&migrations.host, &domain, manifest), Ok)
-    };
-    let sender =
-        Sender { host: &migrations.host, domain: &domain, manifest, channel: &channel, transfer };
-    // Nothing pauses without a time.
-    let _ = serve(&migrations.host, manifest, &channel, transfer, None, |wanted| match wanted {
-        Disks::Round => {
-            guest = libvirt.map(|_| open(guest.take())).transpose()?;
-            *handover =
-                Some(sender.hand_over(&migrations.replication, assessment, guest.as_mut())?);
-            Ok(())
-        }
-        Disks::Blocks(index) => {
-            match manifest
-                .items
-                .get(index)
-                .filter(|it| it.changing && it.volume.is_some() && libvirt.is_some())
-            {
-                Some(item) => {
-                    let opened = open(guest.take())?;
-                    let guest = guest.insert(opened);
-                    guest.add(item)?;
-                    guest.with_disk(item, |it| {
-                        blocks::compare(manifest, item, it, &channel, transfer)
-                    })?;
-                }
-                None => {
-                    blocks::send(&migrations.host, &domain, manifest, index, (&channel, transfer))?
-                }
-            }
-            synchronized.insert(manifest.items[index].name.clone());
-            Ok(())
-        }
-    })?;
+    transfer.expect(sent.bytes_to_copy(), memory_bytes);
+    let guest = sent.serve(migrations, &domain, &channel, transfer)?;
     // Under `cache='unsafe'`, old data of a shared disk may still be only in this host's memory.
     let shared = sent.with(Disposition::Shared);
     let written = shared.filter(|(item, local)| item.writable && local.kind != Kind::Directory);
     durable::sync_files(written.map(|(_, local)| &local.resolved))?;
     sent.check_current(&migrations.host, &connection)?;
 
+    let source_xml = definition_of(&domain)?;
     let definition = domain
         .is_persistent()?
         .then(|| domain.xml_desc(EXPORTED | sys::VIR_DOMAIN_XML_INACTIVE))
         .transpose()?;
     let adapted = definition.as_deref().map(|it| sent.rewrite.apply_for_boot(it)).transpose()?;
     sent.record(&migrations.host, &domain, boots)?;
-    let mirrored = Vec::from_iter(guest.iter().flat_map(Guest::names).cloned());
     channel.send(&Finish {
-        mirrored: mirrored.clone(),
         definition: adapted.filter(|_| order.shut_off),
         snapshots: sent.travelling_snapshots()?,
         boots,
     })?;
     channel.receive::<()>()?;
     if order.shut_off {
-        return Ok((sent, StoragePlan::default(), channel, Later::Nothing));
+        return Ok((sent, StoragePlan::default(), channel, None));
     }
     durable::detach_snapshots(&domain)?;
-    let mut plan =
-        sent.plan(&domain, definition.as_deref(), transfer.synchronous, mirrors_holes, &mirrored)?;
-    let overlays = sent.overlays(&mirrored);
-    plan.planned = Some(PlannedDisks { definition: first_definition, overlays });
-    // libvirt mirrors no disk with a replica then, so none with a bitmap.
-    let keeps_bitmaps = guest.is_some() && sent.handover.is_some();
-    if !plan.mirrored.is_empty()
-        && !keeps_bitmaps
-        && let Err(failure) = tracking::before_mirror(&migrations.host, &domain, &sent.manifest)
-    {
-        tracing::warn!(%vm, %failure, "dirty bitmaps migrate with the disks, which may keep a large one from converging");
-    }
-    let later = match (guest.filter(|_| !mirrored.is_empty()).zip(libvirt), &sent.handover) {
-        (Some((guest, libvirt)), _) => {
-            guest.note(&migrations.host, &sent.manifest)?;
-            let (link, longest) = (
-                (&*migrations.host, transfer, &channel),
-                Duration::from_millis(order.max_downtime_ms),
-            );
-            let mirror = Box::new(Mirror::catch_up(link, guest, &libvirt.path, longest)?);
-            plan.gate = Some(mirror.socket().into());
-            Later::Batches { mirror, has_company: !plan.mirrored.is_empty() }
+    let mut plan = sent.plan(&domain, definition.as_deref())?;
+    plan.planned = Some(PlannedDisks { definition: first_definition });
+    plan.pauses =
+        migrations.host.memory_faults.is_present(&migrations.host, &domain, &sent.manifest)?;
+    if plan.pauses {
+        if order.post_copy {
+            return Err(Failure::Refused(
+                "its QEMU is too old for a post-copy of an emulated guest".into(),
+            ));
         }
-        (None, Some(handover)) => Later::Points { overlays: handover.overlays(), takes_changes },
-        (None, None) => Later::Nothing,
-    };
-    Ok((sent, plan, channel, later))
+        migrations.host.activity.moves.halts(vm);
+    }
+    plan.source_xml = definition.and(plan.persistent_xml.as_ref()).map(|_| source_xml);
+    let Some(guest) = guest else { return Ok((sent, plan, channel, None)) };
+    guest.note(&migrations.host, &sent.manifest)?;
+    let libvirt = order.channels.iter().find(|it| it.name == LIBVIRT);
+    let libvirt = libvirt.ok_or_else(|| Failure::Refused("libvirt has no channel".into()))?;
+    let batches = Batches::catch_up(
+        (&*migrations.host, transfer, &channel),
+        guest,
+        &libvirt.path,
+        Duration::from_millis(order.max_downtime_ms),
+        sent.handover.as_ref().map(|it| Duration::from_secs(it.terms.every_s)),
+    )?;
+    plan.gate = Some(batches.socket().into());
+    Ok((sent, plan, channel, Some(batches)))
 }
 
 impl Sent {
+    fn bytes_to_copy(&self) -> u64 {
+        let decided = self.manifest.items.iter().zip(&self.assessment.files);
+        let copied = decided.filter(|(_, file)| file.disposition == Disposition::Copy);
+        let bytes = copied.map(|(item, file)| match file.replica {
+            true => file.bytes,
+            false => item.local().map_or(0, |it| it.allocated),
+        });
+        bytes.sum()
+    }
+
+    /// Sends the files and disks that the destination asks for. Gives the guest if it has disks that batches must follow.
+    fn serve(
+        &mut self,
+        migrations: &Migrations,
+        domain: &Domain,
+        channel: &FileChannel,
+        transfer: &Transfer,
+    ) -> Result<Option<Guest>, Failure> {
+        let (Self { manifest, assessment, handover, .. }, host) = (self, &*migrations.host);
+        let is_copied = |index: &usize| {
+            manifest.items[*index].is_live_disk()
+                && assessment.files[*index].disposition == Disposition::Copy
+        };
+        let live = Vec::from_iter((0..manifest.items.len()).filter(is_copied));
+        let mut guest = None;
+        if !live.is_empty() {
+            transfer.depend_on_daemon();
+            guest = Some(Guest::open(host, domain, manifest)?);
+        }
+        let sender = Sender { host, domain, manifest, channel, transfer };
+        // Nothing pauses without a time.
+        let _ =
+            serve(host, manifest, channel, transfer, None, |wanted| match (wanted, &mut guest) {
+                (Disks::Round, guest) => {
+                    let track = |index| {
+                        guest.iter_mut().try_for_each(|it| it.track(index, &manifest.items[index]))
+                    };
+                    *handover =
+                        Some(sender.hand_over(&migrations.replication, assessment, track)?);
+                    Ok(())
+                }
+                (Disks::Pass(index, token), Some(guest)) if live.contains(&index) => {
+                    pass::send(guest, manifest, (index, token.as_deref()), (channel, transfer))
+                }
+                (Disks::Blocks(index), Some(guest)) if live.contains(&index) => {
+                    guest.track(index, &manifest.items[index])?;
+                    let mut disk = guest.open_disk(index, Context::Zeros, true)?;
+                    blocks::compare(manifest, &manifest.items[index], &mut disk, channel, transfer)
+                }
+                (Disks::Blocks(index), _) => {
+                    blocks::send(host, domain, manifest, index, (channel, transfer))
+                }
+                (Disks::Pass(..), _) => {
+                    Err(Failure::Refused("the destination asked for an unknown disk".into()))
+                }
+            })?;
+        match guest.iter().flat_map(Guest::indices).eq(live) {
+            true => Ok(guest),
+            false => Err(Failure::Refused("the destination has not asked for every disk".into())),
+        }
+    }
+
     fn with(&self, disposition: Disposition) -> impl Iterator<Item = (&Item, &Local)> {
         let decided = self.manifest.items.iter().zip(&self.assessment.files);
         decided
@@ -262,23 +246,6 @@ impl Sent {
         self.with(Disposition::Copy).chain(self.with(Disposition::Identical))
     }
 
-    /// Whether the destination has all that lies below the item's temporary overlay.
-    fn has_replica(&self, item: &Item) -> bool {
-        self.synchronized.contains(&item.name)
-            || self.assessment.files.iter().any(|file| file.replica && file.source == item.name)
-    }
-
-    /// The temporary overlays that the guest writes to, by their disks' targets.
-    fn overlays(&self, in_batches: &[String]) -> BTreeMap<String, PathBuf> {
-        let copied = self.with(Disposition::Copy).map(|(item, _)| item);
-        copied
-            .filter(|it| {
-                it.needs_mirror() && self.has_replica(it) && !in_batches.contains(&it.name)
-            })
-            .filter_map(|it| Some((it.target.clone()?, overlay::path(it.path()))))
-            .collect()
-    }
-
     /// Fails if the VM, or a file that was copied as it lay, has changed since.
     pub(crate) fn check_current(&self, host: &Host, connection: &Connect) -> Result<(), Failure> {
         let (then, domain) = (&self.manifest, find(connection, self.manifest.vm)?);
@@ -286,11 +253,6 @@ impl Sent {
         if then.is_on_files() {
             now.put_on_files(&then.measures())?;
         }
-        // An external snapshot may have left an earlier overlay within a chain.
-        let is_new_overlay = |item: &Item| item.writable && item.name.ends_with(overlay::SUFFIX);
-        let has_overlays =
-            self.handover.is_some() || then.run.is_some() && !self.synchronized.is_empty();
-        now.items.retain(|item| !has_overlays || !is_new_overlay(item));
         let storage = |manifest: &Manifest| {
             Vec::from_iter(manifest.items.iter().map(|item| {
                 (
@@ -350,7 +312,7 @@ impl Sent {
 
     fn travelling_snapshots(&self) -> Result<Vec<Snapshot>, Failure> {
         let loses_data = |item: &Item| {
-            item.needs_mirror() && item.header().is_some_and(|header| header.snapshots > 0)
+            item.is_live_disk() && item.header().is_some_and(|header| header.snapshots > 0)
         };
         if self.manifest.is_on_files()
             || self.with(Disposition::Copy).any(|(item, _)| loses_data(item))
@@ -363,16 +325,11 @@ impl Sent {
             .collect()
     }
 
-    /// A definition with the overlays that only the destination has, for the disks that come in batches onto a replica.
-    fn with_overlays(
-        &self,
-        text: &str,
-        live: &str,
-        in_batches: &[String],
-    ) -> Result<String, Failure> {
+    /// A definition with the overlays that the disks get on their replicas.
+    fn with_overlays(&self, text: &str, live: &str) -> Result<String, Failure> {
         let (document, mut text) = (xml::parse(live)?, text.to_owned());
         let items = self.manifest.items.iter().zip(&self.assessment.files);
-        for (item, _) in items.filter(|(it, file)| file.replica && in_batches.contains(&it.name)) {
+        for (item, _) in items.filter(|(it, file)| file.replica && it.is_live_disk()) {
             let mut disks = document.root_element().all("devices/disk").into_iter();
             let disk = disks.find(|it| it.attribute_at("target", "dev") == item.target.as_deref());
             let disk = disk.ok_or_else(|| Failure::Changed(item.name.clone()))?;
@@ -381,59 +338,19 @@ impl Sent {
         Ok(text)
     }
 
-    fn plan(
-        &self,
-        domain: &Domain,
-        definition: Option<&str>,
-        synchronous: bool,
-        mirrors_holes: bool,
-        in_batches: &[String],
-    ) -> Result<StoragePlan, Failure> {
-        let mirrored = || {
-            let copied = self.with(Disposition::Copy);
-            copied.filter(|(item, _)| item.needs_mirror() && !in_batches.contains(&item.name))
-        };
-        let top_only = mirrored().any(|(item, _)| item.backing.is_some() || self.has_replica(item));
-        let whole = || mirrored().filter(|(item, _)| !self.has_replica(item));
+    fn plan(&self, domain: &Domain, definition: Option<&str>) -> Result<StoragePlan, Failure> {
         let live = domain.xml_desc(EXPORTED)?;
-        let mut adapted = self.rewrite.apply(&self.with_overlays(&live, &live, in_batches)?)?;
-        // The guest ends here as soon as its mirrors are flushed, so that flush must reach the destination's disks.
-        for target in mirrored().filter_map(|(item, _)| item.target.as_ref()) {
-            adapted = rewrite::obey_flushes(&adapted, target)?;
-        }
-        for (item, local) in whole() {
-            let Some(target) = &item.target else { continue };
-            if mirrors_holes && local.is_sparse_raw() {
-                adapted = rewrite::allow_holes(&adapted, target)?;
-            }
-            if top_only {
-                adapted = rewrite::name_volume_by_path(
-                    &adapted,
-                    target,
-                    &self.rewrite.mapping.path(item.path()),
-                    local.kind,
-                )?;
-            }
-        }
+        let adapted = self.rewrite.apply(&self.with_overlays(&live, &live)?)?;
         // Both or neither: given only a live definition, some versions of libvirt make it the persistent one.
         let inactive = domain.xml_desc(EXPORTED | next_start(domain)?)?;
         let definition = definition.unwrap_or(&inactive);
-        let persistent =
-            self.rewrite.apply_for_boot(&self.with_overlays(definition, &live, in_batches)?)?;
+        let persistent = self.rewrite.apply_for_boot(&self.with_overlays(definition, &live)?)?;
         let differs = adapted != live || persistent != definition;
-        let thin = whole().filter(|(_, local)| {
-            mirrors_holes && (local.is_sparse_raw() || local.header.is_some())
-        });
         Ok(StoragePlan {
-            planned: None,
-            thin: thin.filter_map(|(item, _)| item.target.clone()).collect(),
-            mirrored: mirrored().filter_map(|(item, _)| item.target.clone()).collect(),
-            top_only,
-            synchronous,
             sharing_proven: self.with(Disposition::Shared).any(|(item, _)| item.changing),
-            gate: None,
             live_xml: differs.then_some(adapted),
             persistent_xml: differs.then_some(persistent),
+            ..StoragePlan::default()
         })
     }
 }

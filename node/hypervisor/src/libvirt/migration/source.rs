@@ -13,7 +13,7 @@ use virt::{domain::Domain, sys};
 
 use super::{
     Migrations,
-    call::{Call, Offer, StoragePlan},
+    call::{Call, Offer},
     conclude::conclude,
     offline, owner_pause, send,
 };
@@ -33,10 +33,10 @@ use crate::{
             state::{self, Side},
             switchover::{self, Terms},
         },
-        compat::{self, porter},
+        compat::porter,
         host::{Host, autostart, metadata},
         records::arrival::Absence,
-        replicas::{handover, interim, pause},
+        replicas::{handover, pause},
     },
 };
 
@@ -143,13 +143,8 @@ async fn launch(
     offer: Offer,
     transfer: &Arc<Transfer>,
 ) -> Result<Option<Ended>, String> {
-    let storage = if compat::needs_no_transfer(order) {
-        StoragePlan::default()
-    } else {
-        let socket =
-            sockets::files(&order.channels).ok_or("the request has no channel for files")?;
-        send::run(migrations, order, socket, transfer).await?.1
-    };
+    let socket = sockets::files(&order.channels).ok_or("the request has no channel for files")?;
+    let (_, storage) = send::run(migrations, order, socket, transfer).await?;
     transfer.set_stage(Stage::Starting);
     transfer.check().map_err(|why| why.to_string())?;
     let mut ended =
@@ -177,7 +172,7 @@ pub(super) async fn abort(host: &Host, vm: VmId) -> Result<(), HypervisorError> 
     host.client.ask_qemu(vm, "abort a migration", SLOW, |domain| Ok(raw::abort_job(domain)?)).await
 }
 
-/// The progress of files, disks and memory together. Aborts a disk mirror that does not converge.
+/// The progress of files, disks and memory together.
 pub(super) async fn progress(
     host: &Arc<Host>,
     vm: VmId,
@@ -193,14 +188,6 @@ pub(super) async fn progress(
     let progress = progress_of(&job, bandwidth);
     if progress.sent > 0 {
         host.activity.moves.set_tentative(vm, false);
-    }
-    if host.activity.outgoing.mirror_lags(vm, &job) {
-        let host = Arc::clone(host);
-        host.client.runtime.clone().spawn(async move {
-            if let Err(error) = abort(&host, vm).await {
-                tracing::warn!(%vm, %error, "cannot abort a migration whose disk mirror lags");
-            }
-        });
     }
     Ok(Some(
         host.activity
@@ -295,9 +282,7 @@ pub(super) async fn start_post_copy(host: &Arc<Host>, vm: VmId) -> Result<(), Hy
     if !host.activity.moves.goes_ahead(vm) {
         return Err(refused(GO_AHEAD, "it has no outgoing migration"));
     }
-    let transfer = host.activity.outgoing.followed(vm);
     let go = host.client.ask_qemu(vm, GO_AHEAD, QUICK, move |domain| {
-        transfer.iter().for_each(|it| it.announce_post_copy());
         let (state, reason) = raw::state(domain)?;
         if state::is_half(state, reason) { Ok(()) } else { Ok(raw::start_post_copy(domain)?) }
     });
@@ -346,10 +331,7 @@ async fn adopt_later(migrations: Weak<Migrations>, vm: VmId) {
 async fn adopt_one(migrations: &Arc<Migrations>, vm: VmId, side: Option<Side>) {
     match side {
         None => {}
-        Some(Side::Destination) => {
-            migrations.host.activity.moves.arriving(vm);
-            interim::listen_again(&migrations.host, vm);
-        }
+        Some(Side::Destination) => migrations.host.activity.moves.arriving(vm),
         Some(Side::Source) => {
             let Some(attempt) = migrations.host.activity.moves.leave(vm) else { return };
             tracing::info!(%vm, "adopted a migration in progress");
@@ -361,7 +343,6 @@ async fn adopt_one(migrations: &Arc<Migrations>, vm: VmId, side: Option<Side>) {
                 }
                 watch_process(&migrations.host, vm, attempt, &name);
             }
-            interim::send_again(&migrations.host, vm);
             migrations.host.client.runtime.spawn(wait_for_job(
                 Arc::downgrade(migrations),
                 vm,
@@ -385,7 +366,6 @@ async fn wait_for_job(migrations: Weak<Migrations>, vm: VmId, attempt: Attempt) 
                 Copy::Running => Err("the guest resumed at the source".to_owned()),
                 _ => Ok(()),
             };
-            migrations.host.activity.outgoing.end_adopted(vm);
             return over(migrations, vm, attempt, result).await;
         }
         drop(migrations);

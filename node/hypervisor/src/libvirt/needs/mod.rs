@@ -33,6 +33,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use super::api::xml::{self, Query};
 use crate::{
     VmId,
     files::{
@@ -64,6 +65,9 @@ pub(crate) struct Manifest {
     pub(crate) name: String,
     /// The number of its QEMU's run; `None` if it is shut off.
     pub(crate) run: Option<u32>,
+    /// If it is shut off: the number of that period, which ends with its next start. Without one, it may have run at any time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stopped: Option<u64>,
     /// The XML of the running guest, or of its managed save.
     pub(crate) live_xml: Option<String>,
     /// What its next start would use. An earlier release has none for a transient domain.
@@ -143,6 +147,19 @@ impl Manifest {
         item.rest.as_ref().filter(|_| self.is_round() && !item.is_plain_file())
     }
 
+    /// Whether a running guest's disk is all of its image, and QEMU sees each write. It does not see the SCSI commands that
+    /// it passes through.
+    pub(crate) fn shows_all_writes(&self, item: &Item) -> bool {
+        let examine = || {
+            let document = xml::parse(self.live_xml.as_deref()?).ok()?;
+            let mut disks = document.root_element().all("devices/disk").into_iter();
+            let disk =
+                disks.find(|it| it.attribute_at("target", "dev") == item.target.as_deref())?;
+            Some(disk.first("source/slices").is_none() && disk.attribute("device") != Some("lun"))
+        };
+        examine() == Some(true)
+    }
+
     /// The targets of the disks that are [templates](Item::is_template).
     pub(crate) fn templates(&self) -> BTreeSet<String> {
         self.items.iter().filter(|it| it.is_template).filter_map(|it| it.target.clone()).collect()
@@ -160,7 +177,7 @@ impl Manifest {
 
     /// The names of the CD-ROMs that the next boot does not need.
     pub(crate) fn live_only_media(&self) -> BTreeSet<String> {
-        let document = self.persistent_xml.as_deref().map(super::api::xml::parse);
+        let document = self.persistent_xml.as_deref().map(xml::parse);
         let Some(Ok(document)) = document else { return BTreeSet::new() };
         let named = references::of_domain(document.root_element(), &self.pools);
         let media = self.items.iter().filter(|it| it.is_in_drive()).map(|it| it.name.clone());
@@ -304,9 +321,9 @@ impl Item {
         Some(self.header().map_or(self.local()?.size, |header| header.virtual_size))
     }
 
-    /// Whether only QEMU can copy it. Other changing files are copied as they are, and the migration stream
+    /// Whether it is a disk that only QEMU can read consistently. Other changing files are copied as they are, and the migration stream
     /// brings their final contents.
-    pub(crate) fn needs_mirror(&self) -> bool {
+    pub(crate) fn is_live_disk(&self) -> bool {
         self.changing && self.role == Role::Disk
     }
 }
@@ -366,12 +383,6 @@ pub(crate) struct Local {
     /// The probe file beside it, if one could be written.
     pub(crate) probe: Option<u64>,
     pub(crate) digest: Option<Digest>,
-}
-
-impl Local {
-    pub(crate) fn is_sparse_raw(&self) -> bool {
-        self.header.is_none() && self.allocated < self.size
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

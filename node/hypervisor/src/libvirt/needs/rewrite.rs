@@ -13,7 +13,7 @@ use roxmltree::Node;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Kind, platform, variables,
+    platform, variables,
     wiring::{self, Wirings},
 };
 use crate::{
@@ -207,40 +207,6 @@ fn listen_attribute(node: Node<'_, '_>) -> Option<&'static str> {
     }
 }
 
-/// Sets `discard='unmap'` on a disk. Without it QEMU allocates all the zeros that a mirror writes to a raw file.
-pub(crate) fn allow_holes(text: &str, target: &str) -> Result<String, Failure> {
-    edit_disk(text, target, |disk| {
-        let driver = disk.first("driver")?;
-        let after_name = driver.range().start + "<driver".len();
-        Some(vec![match driver.attribute_node("discard") {
-            Some(discard) => (discard.range_value(), "unmap".into()),
-            None => (after_name..after_name, " discard='unmap'".into()),
-        }])
-    })
-}
-
-/// Gives a volume disk by its path. When only top images are mirrored, libvirt overlooks an existing volume and
-/// refuses to create one.
-pub(crate) fn name_volume_by_path(
-    text: &str,
-    target: &str,
-    path: &Path,
-    kind: Kind,
-) -> Result<String, Failure> {
-    let (kind, attribute) = if kind == Kind::Device { ("block", "dev") } else { ("file", "file") };
-    edit_disk(text, target, |disk| {
-        let source = disk.first("source")?;
-        Some(vec![
-            (disk.attribute_node("type")?.range_value(), kind.into()),
-            (
-                source.attribute_node("pool")?.range(),
-                format!("{attribute}='{}'", escape(path.to_string_lossy())),
-            ),
-            (source.attribute_node("volume")?.range(), String::new()),
-        ])
-    })
-}
-
 /// Puts a qcow2 `file` on top of the disk that has the same target and image as `live`, if there is one.
 ///
 /// The result names the backing images that `live` names. Once a definition names one, AppArmor denies those that it omits.
@@ -405,14 +371,6 @@ fn set_metadata(text: &str, namespace: &str, new: &str) -> Result<String, Failur
             .map(|range| (range, format!("<metadata>{new}</metadata>"))),
     };
     Ok(splice(text, edit.into_iter().collect()))
-}
-
-/// Has QEMU obey a disk's flushes, if its cache mode ignores them.
-pub(crate) fn obey_flushes(text: &str, target: &str) -> Result<String, Failure> {
-    edit_disk(text, target, |disk| {
-        let cache = disk.first("driver")?.attribute_node("cache")?;
-        (cache.value() == "unsafe").then(|| vec![(cache.range_value(), "writeback".into())])
-    })
 }
 
 fn edit_disk(

@@ -197,14 +197,14 @@ fn backing_layer(header: &Qcow2, path: &Path) -> Option<Layer> {
     })
 }
 
-fn backend(layer: &Layer, mirrored: bool) -> io::Result<Backend> {
+fn backend(layer: &Layer, is_live: bool) -> io::Result<Backend> {
     match &layer.address {
         Address::Path(path) => {
             // A raw disk is never parsed: its guest could write a header that names any file of the host.
             let may_be_qcow2 = layer.format.as_deref().is_none_or(|format| format == "qcow2");
             let mut local = examine(path, may_be_qcow2)?;
-            if let Some(header) = local.header.as_ref().filter(|_| mirrored) {
-                // A mirror writes them uncompressed. The tables of an image in use may be unreadable for a moment.
+            if let Some(header) = local.header.as_ref().filter(|_| is_live) {
+                // A live copy has them uncompressed. The tables of an image in use may be unreadable for a moment.
                 local.allocated += header.compressed_bytes(&access::open(path)?).unwrap_or(0);
             }
             Ok(Backend::Local(Box::new(local)))

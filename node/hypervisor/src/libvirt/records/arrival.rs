@@ -17,8 +17,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     VmId,
     files::{
-        at,
+        access, at, if_present,
         paths::{self, dated},
+        position::Position,
         provenance::{Origin, Provenance},
         status::{Stamp, allocated_at, stamp_at},
     },
@@ -71,7 +72,7 @@ struct Claim {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Placed {
     pub(crate) stamp: Stamp,
-    /// `None` if QEMU fills it, so that it is useless after a failure.
+    /// `None` unless it is a copy of a file that nothing writes to.
     pub(crate) origin: Option<Origin>,
     /// The new name of the file that had the path before.
     pub(crate) aside: Option<PathBuf>,
@@ -221,7 +222,10 @@ impl Arrival {
         for (path, placed) in self.placed() {
             match placed.origin.clone() {
                 Some(origin) => provenance.set(path, placed.stamp, origin)?,
-                None => provenance.clear(path)?,
+                None => {
+                    if_present(access::open(path))?.map(|it| Position::take(&it)).transpose()?;
+                    provenance.clear(path)?
+                }
             }
             match &placed.aside {
                 Some(aside) if placed.earlier_copy.is_some() => {
@@ -264,7 +268,9 @@ impl Arrival {
                     _ if placed.is_link && is_spare && path.metadata()?.nlink() > 1 => {
                         fs::remove_file(path).map_err(at(path))?
                     }
-                    true if placed.origin.is_none() => fs::remove_file(path).map_err(at(path))?,
+                    true if placed.is_link || path.to_string_lossy().ends_with(overlay::SUFFIX) => {
+                        fs::remove_file(path).map_err(at(path))?
+                    }
                     // The next attempt resumes from it.
                     true => fs::rename(path, paths::partial(path)).map_err(at(path))?,
                     false => {
@@ -363,10 +369,11 @@ mod tests {
     }
 
     #[test]
-    fn a_rollback_restores_the_old_file_and_deletes_only_what_the_source_still_has() {
+    fn a_rollback_restores_the_old_file_and_keeps_the_copy() {
         assert_eq!(
             after(true, |arrival, origins| arrival.roll_back(origins, Absence::KeptBySource)),
-            ["old"]
+            ["new", "old"],
+            "under its temporary name, for the next attempt"
         );
         for absence in [Absence::Unexplained, Absence::KeptAfterBoot] {
             assert_eq!(

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::replica::Commit;
 use crate::{
-    libvirt::{api::snapshots::Snapshot, disks::overlay, support::now_ms},
+    libvirt::{api::snapshots::Snapshot, support::now_ms},
     replicas::Terms,
 };
 
@@ -62,11 +62,6 @@ pub(crate) struct Handover {
 }
 
 impl Handover {
-    /// Those of a running guest's disks, in the order of their names.
-    pub(crate) fn overlays(&self) -> Vec<PathBuf> {
-        self.disks.iter().map(|it| overlay::path(it.as_ref())).collect()
-    }
-
     pub(crate) fn note_complete(&mut self) {
         self.completed_at_ms.get_or_insert_with(now_ms);
     }

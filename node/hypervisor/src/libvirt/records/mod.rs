@@ -13,6 +13,7 @@ pub(super) mod protection;
 pub(super) mod replica;
 pub(super) mod running_time;
 pub(super) mod saved_bitmaps;
+pub(super) mod stopped;
 pub(super) mod test_copy;
 
 use std::{
@@ -31,6 +32,7 @@ use self::{
     home::{Homes, Overwriting},
     protection::Protections,
     replica::Replica,
+    stopped::Stopped,
     test_copy::TestCopy,
 };
 use crate::{
@@ -71,6 +73,7 @@ pub(crate) struct Records {
     pub(crate) homes: Homes,
     pub(crate) overwriting: Store<Overwriting>,
     pub(crate) provenance: Provenance,
+    pub(crate) stopped: Stopped,
     host: String,
     admitting: Mutex<()>,
 }
@@ -97,6 +100,7 @@ impl Records {
             homes: Homes::open(beside("homes")),
             overwriting: Store::open(beside("overwriting")),
             provenance: Provenance::new(beside("origins")),
+            stopped: Stopped::of(crate::files::paths::directory(definitions)),
             host,
             admitting: Mutex::default(),
         }

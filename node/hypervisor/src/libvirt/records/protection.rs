@@ -25,7 +25,7 @@ use crate::{
     },
     libvirt::{
         api::names,
-        disks::overlay::{self, Overlay},
+        disks::overlay::Overlay,
         needs::{Item, Manifest},
         support::now_ms,
     },
@@ -112,6 +112,9 @@ pub(crate) struct Mark {
     /// For a block device or a volume: its [`Item::rest`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     rest: Option<Signs>,
+    /// For a disk that no guest had open: the [`period`] of the capture.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stopped: Option<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -168,7 +171,11 @@ impl Mark {
             // No file has this stamp, so nothing takes the replica for equal, not even an earlier release.
             stamp.size = u64::MAX;
         }
-        Some(Self { rest, ..Self::new(manifest, item, Since::Resting(stamp))? })
+        Some(Self {
+            rest,
+            stopped: period(manifest),
+            ..Self::new(manifest, item, Since::Resting(stamp))?
+        })
     }
 
     fn new(manifest: &Manifest, item: &Item, since: Since) -> Option<Self> {
@@ -181,6 +188,7 @@ impl Mark {
             data_end: None,
             saved: None,
             rest: None,
+            stopped: None,
         })
     }
 
@@ -230,9 +238,13 @@ impl Mark {
         }
     }
 
-    /// Whether an image with this stamp is as it was captured.
-    pub(crate) fn rests_at(&self, stamp: Stamp) -> bool {
-        matches!(self.since, Since::Resting(then) if then == stamp)
+    /// Whether an image with this stamp is as it was captured. `stopped` is as in [`Manifest::stopped`].
+    pub(crate) fn rests_at(&self, stamp: Stamp, stopped: Option<u64>) -> bool {
+        matches!(self.since, Since::Resting(then) if then == stamp) && self.has_not_run(stopped)
+    }
+
+    fn has_not_run(&self, stopped: Option<u64>) -> bool {
+        stopped.is_some() && stopped == self.stopped
     }
 
     pub(crate) fn is_blank(&self) -> bool {
@@ -257,11 +269,16 @@ impl Mark {
         match &self.since {
             _ if shape(manifest, item).as_ref() != Some(&self.shape) => Changes::Unknown,
             _ if self.is_blank() => Changes::None,
-            _ if self.rest.is_some() && self.rest.as_ref() == manifest.trusted_rest(item) => {
+            _ if self.has_not_run(period(manifest))
+                && self.rest.is_some()
+                && self.rest.as_ref() == manifest.trusted_rest(item) =>
+            {
                 Changes::None
             }
             _ if !item.changing && item.top_stamp() == self.saved => Changes::Saved,
-            Since::Resting(stamp) if !item.changing && item.top_stamp() == Some(*stamp) => {
+            _ if !item.changing
+                && item.top_stamp().is_some_and(|it| self.rests_at(it, period(manifest))) =>
+            {
                 Changes::None
             }
             // The image's own bitmap lacks what is in the overlay, which only QEMU can tell.
@@ -295,6 +312,13 @@ impl Mark {
             Since::Resting(_) => 0,
         }
     }
+}
+
+/// Stays the same only while no write to a closed file can go without a new stamp. For a running VM, that is one boot.
+fn period(manifest: &Manifest) -> Option<u64> {
+    let Some(_) = manifest.run else { return manifest.stopped };
+    let boot = blake3::hash(boot_id().ok()?.as_bytes());
+    boot.as_bytes().first_chunk().copied().map(u64::from_le_bytes)
 }
 
 fn shape(manifest: &Manifest, item: &Item) -> Option<Shape> {
@@ -349,20 +373,6 @@ impl Protections {
 
     pub(crate) fn refresh(&self) -> Vec<Fault> {
         self.records.refresh()
-    }
-
-    /// Call it before these disks get temporary overlays.
-    pub(crate) fn note_overlays(&self, manifest: &Manifest, disks: &[&Item]) -> io::Result<()> {
-        let overlay = |item: &&Item| {
-            Some(Overlay { target: item.target.clone()?, file: overlay::path(item.path()) })
-        };
-        self.change(manifest.vm, |record| {
-            record.name.clone_from(&manifest.name);
-            for new in disks.iter().filter_map(overlay) {
-                record.overlays.retain(|it| *it != new);
-                record.overlays.push(new);
-            }
-        })
     }
 
     /// Changes a record durably. One that has nothing left to say is removed.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     VmId,
-    files::{at, if_present, status::Stamp},
+    files::{at, if_present, removal, status::Stamp},
 };
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -60,6 +60,8 @@ impl Directory {
     }
 
     pub(crate) fn remove(&self) -> io::Result<()> {
+        // A power cut must not bring it back after its guest has written.
+        removal::remove_all([self.0.join("index.json")])?;
         if_present(fs::remove_dir_all(&self.0)).map(drop).map_err(at(&self.0))
     }
 }

@@ -5,7 +5,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    io,
     net::Shutdown,
     os::unix::net::UnixStream,
     path::{Path, PathBuf},
@@ -27,22 +27,18 @@ use crate::{
     },
     libvirt::{
         activity::interrupt::Interrupt,
-        api::{failure::Failure, jobs, monitor, raw},
+        api::{failure::Failure, jobs, monitor, raw, sockets},
         compat::sockets as compat,
-        disks::{bitmaps, memory_bitmaps, overlay},
+        disks::{
+            bitmaps,
+            memory_bitmaps::{self, BITMAP_SOCKET},
+            overlay,
+        },
         needs::Item,
     },
 };
 
-/// QEMU's security profile allows sockets in its domain's directory here.
-const DOMAIN_DIRECTORIES: &str = "/var/lib/libvirt/qemu";
-/// That directory has part of the VM's name, and a socket's path is limited. So none of these names is longer than
-/// libvirt's own `monitor.sock`.
 const SOCKET: &str = "lb-job.sock";
-/// Of the NBD server that serves bitmaps while there is no job.
-const BITMAP_SOCKET: &str = "lb-map.sock";
-/// Of the one that serves a migrating guest's disks.
-const INTERIM_SOCKET: &str = "lb-live.sock";
 const EXPORTED_BITMAP: &str = "lifeboat-export";
 /// AppArmor's helper reads images outside libvirt's directories only if their names end like images'.
 pub(super) const SCRATCH: &str = ".lifeboat-scratch.qcow2";
@@ -80,7 +76,7 @@ impl Backup {
         checkpoint: Option<&str>,
         interrupt: &Arc<Interrupt>,
     ) -> Result<Self, Failure> {
-        let socket = directory(domain)?.join(SOCKET);
+        let socket = sockets::domain_directory(domain)?.join(SOCKET);
         let files: Vec<PathBuf> = disks.iter().map(|(item, _)| scratch(item)).collect();
         removal::remove_all(files.iter().chain([&socket]))?;
         // QEMU 7.2 crashes if a monitoring tool asks for statistics while libvirt has it format an image.
@@ -171,7 +167,7 @@ fn await_closed(domain: &Domain, scratch: &[PathBuf]) -> Result<(), Failure> {
 
 /// Takes the next step to end a job through QEMU's monitor. libvirtd forgets those steps if it is restarted meanwhile.
 fn end_forgotten_job(domain: &Domain, scratch: &[PathBuf]) -> Result<(), Failure> {
-    let socket = compat::socket(&directory(domain)?, SOCKET, compat::JOB_SOCKET);
+    let socket = compat::socket(&sockets::domain_directory(domain)?, SOCKET, compat::JOB_SOCKET);
     memory_bitmaps::stop_server(domain, &socket)?;
     let all = monitor::execute(domain, "query-jobs", json!({}))?;
     let job = monitor::items(&all).find(|it| it["type"] == "backup");
@@ -189,26 +185,7 @@ fn end_forgotten_job(domain: &Domain, scratch: &[PathBuf]) -> Result<(), Failure
 
 /// [`end`] stops a server that listens there.
 pub(super) fn bitmap_socket(domain: &Domain) -> Result<PathBuf, Failure> {
-    Ok(compat::socket(&directory(domain)?, BITMAP_SOCKET, compat::BITMAP_SOCKET))
-}
-
-pub(super) fn interim_socket(domain: &Domain) -> Result<PathBuf, Failure> {
-    Ok(compat::socket(&directory(domain)?, INTERIM_SOCKET, compat::INTERIM_SOCKET))
-}
-
-fn directory(domain: &Domain) -> Result<PathBuf, Failure> {
-    let id = domain.id().ok_or_else(|| Failure::Refused("the VM has been shut off".into()))?;
-    let (prefix, name) = (format!("domain-{id}-"), domain.name()?);
-    // libvirt shortens the VM's name. A power cut leaves directories of earlier boots, with the same numbers.
-    let is_its = |path: &PathBuf| {
-        let short = path.file_name().and_then(|file| file.to_str()?.strip_prefix(&prefix));
-        short.is_some_and(|short| name.starts_with(short))
-    };
-    let top = Path::new(DOMAIN_DIRECTORIES);
-    let entries = fs::read_dir(top).map_err(at(top))?.flatten().map(|entry| entry.path());
-    entries.filter(is_its).max().ok_or_else(|| {
-        Failure::Refused(format!("libvirt has no directory for the VM in {DOMAIN_DIRECTORIES}"))
-    })
+    Ok(compat::socket(&sockets::domain_directory(domain)?, BITMAP_SOCKET, compat::BITMAP_SOCKET))
 }
 
 fn describe(socket: &Path, disks: &[(&Item, Option<u64>)]) -> String {

@@ -23,11 +23,11 @@ use crate::{
     },
     libvirt::{
         activity::interrupt::Interrupt,
-        api::{calls, domain, failure::Failure, jobs::Checkpoint, raw, xml},
-        disks::{bitmaps, memory_bitmaps::Nodes, overlay},
+        api::{calls, domain, failure::Failure, raw, xml},
+        disks::{bitmaps, memory_bitmaps::Nodes},
         hold,
         host::{Host, state_digests::State},
-        needs::{Item, Manifest, policy, ties::Ties, variables},
+        needs::{Item, Manifest, policy, variables},
         records::protection::{self, Baseline, Changes, Mark},
     },
     points::Barrier,
@@ -41,10 +41,8 @@ const TRIES: usize = 3;
 pub(super) enum Hold<'a> {
     /// By a backup job, which ends once the round has read its data. With a barrier, the guest is paused together with its group.
     Backup(&'a Arc<Interrupt>, Option<(&'a Replication, &'a dyn Barrier)>),
-    /// By overlays, which stay for the migration.
-    Overlays,
-    /// By a backup job, for a migration whose [mirror](super::mirror) sends the later writes.
-    BeforeMirror(&'a Arc<Interrupt>),
+    /// By a backup job, for a migration whose batches bring the later writes.
+    Migration(&'a Arc<Interrupt>),
 }
 
 /// What to capture.
@@ -123,10 +121,7 @@ impl<'a> Capture<'a> {
                     return Err(Failure::Refused("its NVRAM or TPM state keeps changing".into()));
                 }
                 // A bitmap may be missing or inconsistent.
-                Err(Failure::Libvirt(error))
-                    if capture.changes.contains(&Changes::InBitmap)
-                        && !matches!(hold, Hold::Overlays) =>
-                {
+                Err(Failure::Libvirt(error)) if capture.changes.contains(&Changes::InBitmap) => {
                     tracing::info!(
                         vm = manifest.name,
                         reason = error.message(),
@@ -199,7 +194,7 @@ impl<'a> Capture<'a> {
         let question = host.client.open_question(manifest.vm, agent::FREEZE);
         let group = match hold {
             Hold::Backup(_, group) => group.filter(|(_, barrier)| barrier.all_ready()),
-            Hold::Overlays | Hold::BeforeMirror(_) => None,
+            Hold::Migration(_) => None,
         };
         // The others would stay paused for as long as a freeze takes.
         self.quiesced = freezes
@@ -252,21 +247,9 @@ impl<'a> Capture<'a> {
         let domain = self.subject.domain;
         self.state = self.read_state(&[])?;
         self.at = Instant::now();
-        match hold {
-            _ if live.is_empty() => {}
-            Hold::Backup(interrupt, _) | Hold::BeforeMirror(interrupt) => {
-                self.backup = Some(Backup::begin(domain, live, checkpoint.as_deref(), interrupt)?);
-            }
-            Hold::Overlays => {
-                checkpoint.map(|xml| Checkpoint::create(domain, &xml, 0)).transpose()?;
-                bitmaps::forget_checkpoints(domain)?;
-                let Subject { host, manifest, .. } = *self.subject;
-                let disks = Vec::from_iter(live.iter().map(|(item, _)| *item));
-                if manifest.ties.as_ref().is_some_and(Ties::any) {
-                    host.records.protections.note_overlays(manifest, &disks)?;
-                }
-                overlay::create(domain, &disks)?;
-            }
+        if !live.is_empty() {
+            let (Hold::Backup(interrupt, _) | Hold::Migration(interrupt)) = hold;
+            self.backup = Some(Backup::begin(domain, live, checkpoint.as_deref(), interrupt)?);
         }
         Ok(self.read_state(&self.state)?.iter().zip(&self.state).all(|(a, b)| a.digest == b.digest))
     }

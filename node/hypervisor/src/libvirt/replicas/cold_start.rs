@@ -113,11 +113,12 @@ pub(super) fn save(directory: &Directory, record: &Protection, disks: &[Disk]) -
     write(directory, None, images)
 }
 
-/// Hook: QEMU is about to start, and its images have no bitmap.
+/// Hook: QEMU is about to start, and its images have no bitmap. `stopped` is the number of the period that ends now.
 pub(super) fn restore(
     directory: &Directory,
     record: &Protection,
     disks: &[Disk],
+    stopped: Option<u64>,
 ) -> io::Result<()> {
     let before = directory.read().filter(|it| it.restored_in.is_none()).unwrap_or_default();
     let restore_disk = |Disk { name, target, .. }: &Disk| {
@@ -125,7 +126,8 @@ pub(super) fn restore(
         let stamp = stamp_at(path).ok()?;
         let saved = before.images.get(name).filter(|it| it.stamp == stamp);
         let is_saved = |lineage: u64| saved.is_some_and(|it| it.lineages.contains(&lineage));
-        let lineages = record.lineages(name, |it, mark| is_saved(it) || mark.rests_at(stamp));
+        let lineages =
+            record.lineages(name, |it, mark| is_saved(it) || mark.rests_at(stamp, stopped));
         let added = lineages.iter().try_for_each(|it| {
             image::add_bitmap(path, &bitmaps::name(*it), is_saved(*it).then_some(&*file))
         });

@@ -15,9 +15,7 @@ use virt::{connect::Connect, domain::Domain};
 use super::{
     Replication,
     capture::{self, Hold},
-    merge,
-    mirror::Guest,
-    pause, seal,
+    merge, pause, seal,
     sender::Sender,
     storage, tracking, unmerged, upkeep,
 };
@@ -106,24 +104,22 @@ pub(crate) fn avoid_replica_once(replication: &Replication, manifest: &mut Manif
 }
 
 impl Sender<'_> {
-    /// Makes the replica equal to the disks as they are now. A running guest's later writes go to overlays, unless they
-    /// are `mirrored`.
+    /// Makes the replica equal to the disks as they are now. `track` is first called for each disk that a running guest writes to,
+    /// with the index of its item.
     pub(crate) fn hand_over(
         &self,
         replication: &Replication,
         assessment: &Assessment,
-        mirrored: Option<&mut Guest>,
+        track: impl FnMut(usize) -> Result<(), Failure>,
     ) -> Result<Handover, Failure> {
         let manifest = self.manifest;
         let terms = manifest.protection.as_ref().and_then(|it| it.terms.clone());
         let terms = terms.ok_or_else(|| Failure::Refused("the VM is not protected".into()))?;
-        let hold = mirrored.map_or(Ok(Hold::Overlays), |guest| {
-            let disks = manifest.items.iter().zip(&assessment.files);
-            let mut live = disks.filter(|(item, file)| file.replica && item.changing);
-            live.try_for_each(|(item, _)| guest.add(item))?;
-            Ok(Hold::BeforeMirror(self.transfer.interrupt()))
-        });
-        let sent = hold.and_then(|hold| self.send(assessment, hold, &Task::complete(false)));
+        let disks = manifest.items.iter().zip(&assessment.files).enumerate();
+        let live = disks.filter(|(_, (item, file))| file.replica && item.changing);
+        let hold = Hold::Migration(self.transfer.interrupt());
+        let tracked = live.map(|(index, _)| index).try_for_each(track);
+        let sent = tracked.and_then(|()| self.send(assessment, hold, &Task::complete(false)));
         let (_, commit) = sent.inspect_err(|_| {
             if self.transfer.check().is_ok() && !self.channel.is_lost() {
                 lock(&replication.failed).insert(manifest.vm);
@@ -162,7 +158,7 @@ pub(crate) fn departed(
             .begin_while(vm, Work::Migration, &Arc::default(), |waited| waited < TURN_WITHIN)?;
         let manifest = &handover.commit.described.manifest;
         let disks = || manifest.items.iter().filter(|item| handover.disks.contains(&item.name));
-        // A shut-off VM got no overlay, so a file of that name is an outdated leftover.
+        // Release 0.4.0 gave a running guest overlays. For a shut-off VM, a file of that name is outdated.
         let mut overlaid = disks().filter(|item| item.changing);
         overlaid.try_for_each(|item| merge::file_of(item.path()))?;
         let has_snapshots = disks().any(|item| item.header().is_some_and(|it| it.snapshots > 0));
@@ -175,6 +171,7 @@ pub(crate) fn departed(
         }
     }
     host.estimates.set_pending(vm, None);
+    host.records.stopped.end(vm)?;
     if host.records.protections.get(vm).is_some() {
         unmerged::give_up(host, vm)?;
         host.records.protections.change(vm, |record| *record = Protection::default())?;
@@ -360,7 +357,7 @@ fn baseline(
     point: &Point,
     has_bitmaps: bool,
 ) -> Result<(Baseline, Option<String>), Failure> {
-    let manifest = describe::manifest(host, domain, vm)?;
+    let manifest = describe::manifest_to_copy(host, domain, vm)?;
     let run = protection::run_of(&host.config.run_directory, &manifest.name);
     let (mut disks, tracks) = (BTreeMap::new(), has_bitmaps && tracking::is_on(host, &manifest));
     let mut nodes = None;

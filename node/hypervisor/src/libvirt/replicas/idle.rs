@@ -10,11 +10,10 @@
 use std::{
     cell::LazyCell,
     collections::BTreeMap,
-    fs, io,
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    fs,
+    os::unix::fs::MetadataExt,
     path::Path,
     sync::{Arc, Mutex},
-    time::SystemTime,
 };
 
 use virt::domain::Domain;
@@ -23,7 +22,6 @@ use super::tracking;
 use crate::{
     VmId,
     files::{
-        paths,
         signs::{self, Sign},
         status::{Filesystem, Stamp, stamp_of},
     },
@@ -32,7 +30,7 @@ use crate::{
         api::{
             calls,
             domain::{DEFINITIONS, next_start, refuse_if_it_hangs},
-            link, names,
+            link,
         },
         host::Host,
         needs::Manifest,
@@ -137,14 +135,6 @@ impl Signs {
         };
         signs::hold(&self.files) && (self.writes.is_empty() || find().is_some_and(has_not_written))
     }
-}
-
-/// Hook: makes a start durable in libvirt's log of the VM, which shows whether its volumes can have changed.
-pub(super) fn note_start(name: &str) -> io::Result<()> {
-    let path = names::log_file(name);
-    let log = fs::File::options().append(true).create(true).mode(0o600).open(&path)?;
-    log.set_modified(SystemTime::now()).and_then(|()| log.sync_all())?;
-    fs::File::open(paths::directory(&path))?.sync_all()
 }
 
 fn write_requests(domain: &Domain, target: &str) -> Option<i64> {

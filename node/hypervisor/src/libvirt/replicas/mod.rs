@@ -25,7 +25,6 @@ mod layered;
 pub(super) mod local_disks;
 pub(super) mod media;
 mod merge;
-pub(super) mod mirror;
 pub(super) mod operations;
 pub(super) mod overlaid;
 pub(super) mod pause;

@@ -34,7 +34,7 @@ use crate::{
     libvirt::{
         activity::{interrupt::Interrupt, outgoing::Transfer, phase::Work},
         api::{calls, failure::Failure},
-        host::{Host, describe, homes, residents::Freshness, volumes},
+        host::{describe, homes, residents::Freshness, volumes},
         needs::{Manifest, Purpose, Role},
         records::replica::Commit,
         support::milliseconds,
@@ -80,14 +80,14 @@ pub(super) fn run(
         )
     })?;
     upkeep::settle(replication, vm, Some(&domain))?;
-    let mut manifest = describe::manifest(&replication.host, &domain, vm)?;
+    let mut manifest = describe::manifest_to_copy(&replication.host, &domain, vm)?;
     unmerged::refuse_reading(&replication.host, &manifest)?;
     homes::record(&replication.host, &domain, &mut manifest, homes::IN_PEACE)?;
     let terms = manifest.protection.as_ref().and_then(|it| it.terms.as_ref());
     if terms.is_some_and(|it| manifest.needs_files_at(&it.site)) {
         volumes::put_on_files(&replication.host, connection, &mut manifest, Duration::ZERO)?;
     }
-    narrow_to_round(&replication.host, &mut manifest)?;
+    narrow_to_round(&mut manifest)?;
     overlaid::look_through(&replication.host, &mut manifest)?;
 
     let channel = FileChannel::new(stream);
@@ -144,15 +144,10 @@ pub(super) fn run(
 }
 
 /// Source: leaves out what only a live migration needs or loses. A recovered VM boots cold.
-pub(super) fn narrow_to_round(host: &Host, manifest: &mut Manifest) -> Result<(), Failure> {
+pub(super) fn narrow_to_round(manifest: &mut Manifest) -> Result<(), Failure> {
     let protection = manifest.protection.as_mut().filter(|it| it.terms.is_some());
     protection.ok_or_else(|| Failure::Refused("the VM is not protected".into()))?.purpose =
         Purpose::Round;
-    if host.activity.unresumed.waited(manifest.vm).is_some() {
-        return Err(Failure::Refused(
-            "it was migrated or restored while paused, and has not run since; resume it".into(),
-        ));
-    }
     let outdated = Vec::from_iter(manifest.outdated_overlays().map(|item| item.name.clone()));
     manifest.items.retain(|item| item.role != Role::SavedMemory && !outdated.contains(&item.name));
     manifest.findings.retain(|finding| !finding.code.ends_with("-lost"));

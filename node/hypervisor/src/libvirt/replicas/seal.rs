@@ -15,6 +15,7 @@ use crate::{
         host::{self, Host},
         needs,
         records::replica::Replica,
+        support::lock,
     },
     preflight::Finding,
 };
@@ -73,14 +74,22 @@ pub(super) fn is_pending(host: &Host, vm: VmId) -> bool {
 /// Why a VM of this host cannot migrate, once the copy has gone on for a while. A migration that waited would stop its rounds.
 pub(super) fn obstacle(host: &Host, vm: VmId) -> Option<Finding> {
     let is_brief = |since_ms: u64| host.running_ms().saturating_sub(since_ms) < AWAITED_FOR_MS;
-    (is_pending(host, vm) && !host.target(vm).history().detached_running_ms.is_some_and(is_brief))
-        .then(|| {
-            Finding::blocker(
-                "points-copying",
-                "its earlier recovery points are still being copied off its disks",
-                "wait until that is complete; its replication goes on meanwhile",
-            )
-        })
+    if !is_pending(host, vm) || host.target(vm).history().detached_running_ms.is_some_and(is_brief)
+    {
+        return None;
+    }
+    Some(match lock(&host.failed_copies).get(&vm) {
+        None => Finding::blocker(
+            "points-copying",
+            "its earlier recovery points are still being copied off its disks",
+            "wait until that is complete; its replication goes on meanwhile",
+        ),
+        Some(why) => Finding::blocker(
+            "points-copying",
+            format!("its earlier recovery points cannot be copied off its disks: {why}"),
+            "correct that, or delete those points with `lifeboat unprotect`; its replication goes on meanwhile",
+        ),
+    })
 }
 
 /// Starts the copy, if one is due.
@@ -94,8 +103,13 @@ pub(super) fn soon(host: &Arc<Host>, vm: VmId) {
     // The next upkeep tries again.
     let _ = thread::Builder::new().name("seal-points".into()).spawn(move || {
         if let Err(error) = finish(&host, vm) {
-            tracing::warn!(%vm, %error, "cannot {SEAL}; retrying");
+            let why = error.to_string();
+            if lock(&host.failed_copies).insert(vm, why.clone()) != Some(why) {
+                tracing::warn!(%vm, %error, "cannot {SEAL}; retrying");
+            }
             thread::sleep(100 * POLL);
+        } else {
+            lock(&host.failed_copies).remove(&vm);
         }
         drop(question);
     });

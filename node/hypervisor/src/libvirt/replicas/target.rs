@@ -98,6 +98,10 @@ impl ReplicaHost for Host {
         arrivals.iter().flat_map(|it| it.outstanding(filesystem)).map(|(_, bytes)| bytes).sum()
     }
 
+    fn is_arriving(&self, vm: VmId) -> bool {
+        self.records.arrivals.contains(vm)
+    }
+
     fn test_copies(&self) -> Vec<(VmId, Vec<PathBuf>)> {
         let copies = &self.records.copies;
         let files = |vm| Some((vm, Vec::from_iter(copies.get(vm)?.files)));

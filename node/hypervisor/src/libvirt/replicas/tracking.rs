@@ -20,7 +20,6 @@ use crate::{
     libvirt::{
         api::{
             failure::Failure,
-            monitor,
             xml::{self, Query},
         },
         disks::{bitmaps, memory_bitmaps, overlay},
@@ -29,14 +28,13 @@ use crate::{
         records::{
             protection::{self, Changes, Protection, Shutdown},
             saved_bitmaps::Directory,
+            stopped::Stopped,
         },
         support::now_ms,
     },
     preflight::Finding,
 };
 
-/// The hook's script creates this file in libvirt's run directory whenever it is called.
-const HOOK_MARK: &str = "lifeboat-hook";
 /// How long after the last request to shut down a restart may take to begin its transfer.
 const SHUTDOWN_MS: u64 = 600_000;
 
@@ -54,19 +52,12 @@ pub(crate) fn keep_through_shutdown(host: &Host, vm: VmId) -> io::Result<()> {
 
 /// Whether the VM's images may store bitmaps.
 pub(super) fn is_on(host: &Host, manifest: &Manifest) -> bool {
-    policy::replication(manifest).track_changes.unwrap_or_else(|| has_hook(host))
+    policy::replication(manifest).track_changes.unwrap_or_else(|| host.has_hook())
 }
 
-/// Whether all writes to a running guest's disk can be seen. Neither QEMU nor the kernel counts another host's writes,
-/// or the SCSI commands that QEMU passes through.
+/// Whether all writes to a running guest's disk can be seen. Neither QEMU nor the kernel counts another host's writes.
 pub(super) fn is_plain(manifest: &Manifest, item: &Item) -> bool {
-    let examine = || {
-        let document = xml::parse(manifest.live_xml.as_deref()?).ok()?;
-        let mut disks = document.root_element().all("devices/disk").into_iter();
-        let disk = disks.find(|it| it.attribute_at("target", "dev") == item.target.as_deref())?;
-        Some(disk.first("source/slices").is_none() && disk.attribute("device") != Some("lun"))
-    };
-    !item.shareable && examine() == Some(true)
+    !item.shareable && manifest.shows_all_writes(item)
 }
 
 /// Where to track the changes of a running guest's disk, whose image `stores` a bitmap or not.
@@ -81,16 +72,12 @@ pub(super) fn choose(manifest: &Manifest, item: &Item, stores: bool) -> Changes 
     }
 }
 
-fn has_hook(host: &Host) -> bool {
-    host.config.run_directory.join(HOOK_MARK).exists()
-}
-
 /// What the operator should know about a VM's rounds.
 pub(super) fn warning(host: &Host, manifest: &Manifest) -> Option<Finding> {
     manifest
         .items
         .iter()
-        .find(|item| item.writable && item.header().is_some() && !has_hook(host))?;
+        .find(|item| item.writable && item.header().is_some() && !host.has_hook())?;
     let (problem, fix) = match policy::replication(manifest).track_changes {
         Some(false) => return None,
         Some(true) => (
@@ -125,10 +112,6 @@ pub fn remove_bitmaps(state_dir: &Path, definition: &str, is_starting: bool) -> 
     let record =
         lifeboat_store::read::<Protection>(&state_dir.join(format!("protected/{vm}.json")));
     let record = record.ok().flatten().unwrap_or_default();
-    if is_starting && record.terms.is_some() {
-        // The bitmaps are dealt with all the same.
-        let _ = super::idle::note_start(domain.text_at("name").unwrap_or_default());
-    }
     if !is_starting && record.stopped_run().is_some() && !has_snapshot(record.images(false)) {
         return Ok(());
     }
@@ -149,34 +132,19 @@ pub fn remove_bitmaps(state_dir: &Path, definition: &str, is_starting: bool) -> 
     images.retain(|path| (is_starting || !may_be_shared(path)) && !may_be_a_point(path));
     let mut results = Vec::from_iter(images.iter().map(|path| bitmaps::strip(path).map(drop)));
     results.push(if is_starting {
-        cold_start::restore(&directory, &record, &carried)
+        cold_start::restore(&directory, &record, &carried, Stopped::of(state_dir).get(vm))
     } else {
         saved
     });
     results.into_iter().collect()
 }
 
-/// Keeps libvirt from migrating bitmaps with the mirrored disks. QEMU counts 16 KiB for each GiB of a disk against the
-/// downtime, and would never complete the migration of a large one. The caller has the VM's turn.
-pub(crate) fn before_mirror(
-    host: &Host,
-    domain: &Domain,
-    manifest: &Manifest,
-) -> Result<(), Failure> {
-    let Some(record) = host.records.protections.get(manifest.vm) else { return Ok(()) };
-    if record.bitmaps.is_empty()
-        && record.memory_bitmaps.is_none()
-        && manifest.checkpoints.is_empty()
-    {
-        return Ok(());
-    }
-    let overlays = overlay::named_in(&domain.xml_desc(0)?)?;
-    if overlays.is_empty() {
-        host.records.protections.change(manifest.vm, Protection::stop_tracking)?;
-        return clean_up(host, manifest.vm, Some(domain));
-    }
-    // The images below keep theirs, which record the merge.
-    overlays.iter().try_for_each(|overlay| monitor::remove_bitmaps(domain, &overlay.file))
+/// Records durably that a VM is about to run. For libvirt's hook, after [`remove_bitmaps`].
+///
+/// # Errors
+/// The VM must not start, since its disks could later pass for unchanged.
+pub fn note_start(state_dir: &Path, vm: VmId) -> io::Result<()> {
+    Stopped::of(state_dir).end(vm)
 }
 
 /// Whether [`clean_up`] has anything to do.

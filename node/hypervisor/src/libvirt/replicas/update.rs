@@ -57,7 +57,7 @@ pub(super) struct Disk<'a> {
 
 impl<'a> Update<'a> {
     fn new(receiver: &'a Receiver<'_>) -> Self {
-        let Receiver { host, connection, channel, manifest, decision, qemu, is_resumable } =
+        let Receiver { host, connection, channel, manifest, decision, qemu, is_resumable, .. } =
             receiver;
         let decided = manifest.items.iter().zip(&decision.actions).enumerate();
         let disks = decided.filter_map(|(index, (item, action))| {
@@ -123,7 +123,7 @@ impl<'a> Update<'a> {
             })
     }
 
-    /// Test copies and earlier recovery points give way to the whole files that this and the other arrivals bring.
+    /// Test copies give way to the whole files that this and the other arrivals bring, and so do earlier recovery points in a round.
     /// A replica makes room as its blocks arrive.
     fn make_room(&self) -> Result<(), Failure> {
         if !self.manifest.is_round() {

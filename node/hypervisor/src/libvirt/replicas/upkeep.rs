@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, thread};
 
 use virt::{connect::Connect, domain::Domain};
 
-use super::{Replication, agent, capture, interim, merge, seal, tracking, unmerged};
+use super::{Replication, agent, capture, merge, seal, tracking, unmerged};
 use crate::{
     VmId,
     libvirt::{
@@ -15,11 +15,12 @@ use crate::{
             failure::Failure,
             link, raw, xml,
         },
-        disks::overlay,
+        disks::{activation, overlay},
         host::Host,
         needs::{Role, pools::Pool, references},
         records::protection,
         support::lock,
+        transfer::batches::leftovers,
     },
 };
 
@@ -30,13 +31,16 @@ pub(super) fn settle(
     domain: Option<&Domain>,
 ) -> Result<(), Failure> {
     domain.map(refuse_if_it_hangs).transpose()?;
-    domain.map(|domain| interim::clean_up(&replication.host, vm, domain)).transpose()?;
+    domain.map(|domain| leftovers::clean_up(&replication.host, vm, domain)).transpose()?;
     merge::finish_switch(replication, vm, domain)?;
     capture::release(&replication.host, domain, vm)?;
     replication.host.records.check(vm)?;
-    // QEMU has not activated the disks of a guest that arrived paused.
     if replication.host.activity.unresumed.waited(vm).is_some() {
-        return Ok(());
+        // Until its migration is concluded, the source may still take the guest back.
+        if replication.host.records.arrivals.contains(vm) {
+            return Ok(());
+        }
+        domain.map(activation::activate).transpose()?;
     }
     if seal::is_pending(&replication.host, vm) {
         seal::soon(&replication.host, vm);
@@ -55,9 +59,6 @@ pub(super) fn run(replication: &Arc<Replication>, connection: &Connect) {
     for vm in replication.host.records.protections.vms() {
         agent::thaw_soon(&replication.host, vm);
         if replication.host.activity.is_migrating(vm) {
-            if let Ok(Some(domain)) = calls::find(connection, vm) {
-                interim::let_go_soon(&replication.host, vm, &domain);
-            }
             continue;
         }
         match needs_settling(&replication.host, connection, vm) {

@@ -8,8 +8,11 @@ use std::{
 use tokio::time::sleep;
 use virt::{domain::Domain, sys};
 
-use super::{Replication, agent, interim};
-use crate::libvirt::api::{calls::QUICK, domain::outgoing_job, raw};
+use super::{Replication, agent};
+use crate::libvirt::{
+    api::{calls::QUICK, domain::outgoing_job, raw},
+    transfer::batches::leftovers,
+};
 
 const ROUNDS_END_WITHIN: Duration = Duration::from_secs(5);
 const ROUND_POLL: Duration = Duration::from_millis(20);
@@ -23,7 +26,7 @@ impl Replication {
         let leaving = host.activity.outgoing.leave_unattended();
         let holds_guest = || {
             host.activity.any_winds_down()
-                || leaving.iter().any(|vm| interim::is_capturing(host, *vm))
+                || leaving.iter().any(|vm| leftovers::is_copying(host, *vm))
         };
         while holds_guest() && asked.elapsed() < ROUNDS_END_WITHIN {
             sleep(ROUND_POLL).await;

@@ -1,7 +1,6 @@
 //! Sends one disk as its guest sees it, as far as it differs from what the destination has.
 //!
-//! The later writes of a running guest follow in the same target: from a volume in batches, and from a file through a
-//! temporary overlay that libvirt mirrors.
+//! The later writes of a running guest follow in [batches](super::batches).
 
 use std::{io, ops::Range, path::Path, time::Instant};
 
@@ -24,13 +23,12 @@ use crate::{
     libvirt::{
         activity::outgoing::Transfer,
         api::failure::Failure,
-        disks::overlay,
         host::{Host, volumes},
         needs::{Item, Manifest, Role},
     },
 };
 
-/// Source.
+/// Source, for a disk that no guest writes to.
 pub(crate) fn send(
     host: &Host,
     domain: &Domain,
@@ -41,15 +39,6 @@ pub(crate) fn send(
     let item = manifest.items.get(index).filter(|it| it.writable && it.role == Role::Disk);
     let item: &Item =
         item.ok_or_else(|| io::Error::other("the destination asked for an unknown disk"))?;
-    if item.changing {
-        if host.activity.unresumed.waited(manifest.vm).is_some() {
-            return Err(Failure::Refused(
-                "it arrived paused and has not run since; resume it".into(),
-            ));
-        }
-        host.records.protections.note_overlays(manifest, &[item])?;
-        overlay::create(domain, &[item])?;
-    }
     let mut export = match &item.volume {
         Some(volume) => volumes::read(host, &domain.connect()?, volume)?,
         None => Export::open_chain(&host.nbd_sockets(), &[item.top()], Mode::Read(Context::Zeros))?,
@@ -71,7 +60,6 @@ pub(crate) fn compare(
     let (mut disks, mut start, began) = ([Unknown(disk)], Start::choose([], &[]), Instant::now());
     start.data_bytes = manifest.data_bytes(item);
     let mut round = Round::begin(0, Task::complete(false), &[start], &mut disks)?;
-    transfer.expect_blocks(start.data_bytes, item.changing);
     let report = |step| {
         transfer.advance(match step {
             blocks::Step::Sent(bytes) => Step::Sent(bytes),
@@ -89,10 +77,15 @@ pub(crate) fn receive(
     disk: &mut impl WritableDisk,
 ) -> io::Result<()> {
     channel.send(&Request::Blocks(index))?;
+    receive_into(channel, disk)
+}
+
+/// The same once the source has agreed to a comparison.
+pub(super) fn receive_into(channel: &FileChannel, disk: &mut impl WritableDisk) -> io::Result<()> {
     blocks::receive(channel, disk, &mut NoLedger)
 }
 
-/// The same into a raw file, which keeps what an earlier attempt has brought.
+/// The same into a device, or into a raw file that keeps what an earlier attempt has brought.
 pub(super) fn receive_file(
     host: &Host,
     channel: &FileChannel,

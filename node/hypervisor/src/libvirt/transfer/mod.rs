@@ -4,23 +4,23 @@
 //! source                          destination
 //!   Offer(manifest)        ->     decides; reserves paths and space
 //!                          <-     Compare(names), and the offer is repeated; or Accept
-//!                          <-     Send(item), for each file that QEMU does not mirror
+//!                          <-     Send(item), for each file that is copied as it is
 //!   the file               ->
-//!                          <-     Blocks(item), for a disk that leaves its volume or returns to it
+//!                          <-     Pass(item), for each disk of a running guest that gets a new file
+//!                          <-     Blocks(item), for a disk that is compared with a volume, a device or a file
 //!                          <-     Replicate, if it has a replica: a round follows
 //!                          <-     Done
-//!   Finish                 ->     creates mirror targets, renames files into place, defines a shut-off VM,
+//!   Finish                 ->     renames files into place, defines a shut-off VM,
 //!                                 and before that tries the start of one that is to boot
 //!                          <-     ()
-//!   Changes, repeatedly    ->     keeps an interim recovery point, if a replica is used
-//!                          <-     ()
-//!   or Batch, repeatedly   ->     writes it to the disks of a guest that leaves its volumes
+//!   a batch, repeatedly    ->     writes it to the disks of a running guest
 //!                          <-     ()
 //! ```
 //!
-//! libvirt then migrates a running guest. Either side may answer with an error instead. The exchange does not decide
+//! libvirt migrates a running guest's memory beside the batches. Either side may answer with an error instead. The exchange does not decide
 //! where the VM lives: both ends keep a durable record until the handover protocol has.
 
+pub(super) mod batches;
 pub(super) mod blocks;
 mod offer;
 pub(super) mod overwrite;
@@ -65,15 +65,8 @@ enum Answer {
 pub(super) struct Acceptance {
     pub(super) assessment: Assessment,
     pub(crate) rewrite: Rewrite,
-    pub(crate) mirrors_holes: bool,
     #[serde(default)]
     pipelines: bool,
-    /// Whether the destination knows the messages of `replicas::interim`.
-    #[serde(default)]
-    pub(crate) takes_changes: bool,
-    /// Whether it knows those of `replicas::mirror`.
-    #[serde(default)]
-    pub(crate) takes_batches: bool,
 }
 
 /// Items are given by their index in the manifest.
@@ -92,8 +85,10 @@ pub(crate) enum Request {
         /// Whether a round may end before the file does.
         may_pause: bool,
     },
-    /// See [`blocks`]. Sent only to a source whose manifest has ties.
+    /// See [`blocks`].
     Blocks(usize),
+    /// See [`batches::pass`].
+    Pass(usize, Option<String>),
 }
 
 /// Already rewritten for the destination.
@@ -105,7 +100,4 @@ pub(crate) struct Finish {
     /// Whether its guest was stopped for a restart, and is to boot at the destination.
     #[serde(default)]
     pub(crate) boots: bool,
-    /// The disks whose later writes come in batches, by name and in order.
-    #[serde(default)]
-    pub(crate) mirrored: Vec<String>,
 }

@@ -62,10 +62,7 @@ pub(super) fn accept(
         channel.send(&Answer::Accept(Box::new(Acceptance {
             assessment,
             rewrite: decision.rewrite.clone(),
-            mirrors_holes: decision.mirrors_holes,
             pipelines: true,
-            takes_changes: true,
-            takes_batches: true,
         })))?;
         return Ok((manifest, decision, is_resumable));
     }

@@ -10,15 +10,17 @@ use std::{
 
 use virt::connect::Connect;
 
-use super::{Request, blocks, offer, overwrite};
+use super::{Request, batches::pass, blocks, offer, overwrite};
 use crate::{
     VmId,
     files::{
         access, at,
+        chain::Layer,
         channel::FileChannel,
         copy,
         cursor::Cursor,
         digests::Digest,
+        export::Export,
         if_present,
         image::Qcow2,
         paths,
@@ -27,7 +29,7 @@ use crate::{
     },
     libvirt::{
         admission::Decision,
-        api::{failure::Failure, link, owner::Owner},
+        api::{failure::Failure, link, owner::Owner, sockets},
         disks::staging::{self, Staged},
         host::Host,
         needs::{
@@ -47,6 +49,8 @@ pub(crate) struct Receiver<'a> {
     pub(crate) qemu: Option<(u32, u32)>,
     /// As in the offer.
     pub(crate) is_resumable: bool,
+    /// The socket that `channel` has come through. `None` in a round.
+    pub(crate) socket: Option<PathBuf>,
 }
 
 /// A file that is ready to be renamed into place.
@@ -83,7 +87,7 @@ impl<'a> Receiver<'a> {
         let (manifest, decision, is_resumable) =
             offer::accept(host, &connection, vm, channel, is_round)?;
         let qemu = qemu.map(|owner| (owner.user, owner.group));
-        Ok(Self { host, channel, connection, manifest, decision, qemu, is_resumable })
+        Ok(Self { host, channel, connection, manifest, decision, qemu, is_resumable, socket: None })
     }
 
     /// Copies the files that no replica holds.
@@ -139,7 +143,10 @@ impl<'a> Receiver<'a> {
             // `O_EXCL` fails for a device that is mounted or that holds other volumes.
             let device =
                 File::options().read(true).write(true).custom_flags(libc::O_EXCL).open(&to.path)?;
-            if !item.needs_mirror() {
+            if item.is_live_disk() {
+                drop(device);
+                blocks::receive_file(self.host, self.channel, index, &to.path)?;
+            } else {
                 self.fetch(&Request::Send(index), &device, local.size, None)?;
             }
             return Ok(None);
@@ -159,17 +166,23 @@ impl<'a> Receiver<'a> {
             };
             return self.channel.send(&Request::Verify(index, digest)).map(|()| None);
         }
-        let origin = if self.comes_in_blocks(item) {
+        let origin = if item.is_live_disk() {
+            let open = || self.open_copy(index, &staged.path);
+            pass::receive(self.channel, (index, item), &staged, open)?;
+            None
+        } else if self.manifest.volume_of(item).is_some_and(|it| it.writable) {
             staged.file.set_len(local.size)?;
             blocks::receive_file(self.host, self.channel, index, &staged.path)?;
             None
-        } else if item.needs_mirror() {
-            staged.make_empty(item, local.size)?;
-            None
         } else {
             let is_at_rest = local.kind == Kind::File && !item.changing && !local.has_writer;
-            let digest = if self.is_resumable && is_at_rest {
-                let source = serde_json::to_vec(&(&local.resolved, local.stamp))?;
+            // The stamp of a VM's own file does not show every run of that VM.
+            let stopped = self.manifest.stopped.filter(|_| item.writable);
+            let digest = if self.is_resumable && is_at_rest && item.writable == stopped.is_some() {
+                let source = match stopped {
+                    Some(_) => serde_json::to_vec(&(&local.resolved, local.stamp, stopped))?,
+                    None => serde_json::to_vec(&(&local.resolved, local.stamp))?,
+                };
                 let cursor = Cursor::open(&staged.file, local.size, &source)?;
                 // Any other file is put in place only with the round's recovery point.
                 let (first_chunk, may_pause) = (cursor.next_chunk(), is_common);
@@ -204,14 +217,17 @@ impl<'a> Receiver<'a> {
         if is_common { self.rename_into_place(ready).map(|()| None) } else { Ok(Some(ready)) }
     }
 
-    /// Whether an item is read from a volume, and libvirt cannot mirror that. It mirrors either the top images of all
-    /// disks, or all disks in full.
-    fn comes_in_blocks(&self, item: &Item) -> bool {
-        let mut others = self.manifest.items.iter().zip(&self.decision.actions);
-        let mirrors_tops = others
-            .any(|(it, to)| it.needs_mirror() && it.backing.is_some() && to.placement().is_some());
-        let volume = self.manifest.volume_of(item).filter(|it| it.writable);
-        volume.is_some_and(|it| !item.changing || it.has_backing && mirrors_tops)
+    /// Opens the copy of the running guest's disk with this index, without its backing images.
+    pub(crate) fn open_copy(&self, index: usize, file: &Path) -> io::Result<Export> {
+        let format = if self.manifest.items[index].header().is_some() { "qcow2" } else { "raw" };
+        self.serve(index, &Layer::new(file, format), true)
+    }
+
+    /// The carrier can read it too, for the guest's memory pages that are in its disks.
+    pub(crate) fn serve(&self, index: usize, image: &Layer, is_alone: bool) -> io::Result<Export> {
+        let files =
+            self.socket.as_ref().ok_or_else(|| io::Error::other("a round has no batches"))?;
+        Export::serve(&sockets::of_disk(files, index), image, is_alone)
     }
 
     /// Overwrites the volumes that the VM returns to.

@@ -31,8 +31,10 @@ const CHECKSUM_WITHIN: Duration = Duration::from_millis(500);
 pub(crate) enum Disks {
     /// Those that have a replica.
     Round,
-    /// That of the item with this index.
+    /// A comparison of the item with this index.
     Blocks(usize),
+    /// A pass through it. With a token, the destination has part of a copy.
+    Pass(usize, Option<String>),
 }
 
 pub(crate) fn offer(
@@ -133,10 +135,11 @@ pub(crate) fn serve(
         match channel.receive()? {
             Request::Done => return Ok(ControlFlow::Continue(())),
             Request::Replicate => send_disks(Disks::Round)?,
-            Request::Blocks(_) if manifest.is_round() => {
+            Request::Blocks(_) | Request::Pass(..) if manifest.is_round() => {
                 return Err(Failure::Refused("a round has no such request".into()));
             }
             Request::Blocks(index) => send_disks(Disks::Blocks(index))?,
+            Request::Pass(index, token) => send_disks(Disks::Pass(index, token))?,
             Request::Send(index) => drop(send(index, 0, None)?),
             Request::Continue { index, first_chunk, may_pause } => {
                 if send(index, first_chunk, pause_at.filter(|_| may_pause))?.is_break() {

@@ -1,4 +1,4 @@
-//! Decides from QEMU's answers whether the mirror's bitmaps see every write of the guest.
+//! Decides from QEMU's answers whether the batches' bitmaps see every write of the guest.
 
 use std::collections::BTreeMap;
 
@@ -19,27 +19,23 @@ impl Writers {
     }
 }
 
-/// A node with two bitmaps.
+/// A node, and the bitmap that records the guest's writes to it.
 pub(super) struct Tracked<'a> {
     pub(super) node: &'a Value,
     pub(super) size: u64,
-    /// The bitmap that records the guest's writes.
-    pub(super) written: &'a str,
-    /// The one that has those which are being read.
-    pub(super) reading: &'a str,
+    pub(super) bitmap: &'a str,
 }
 
 impl Tracked<'_> {
-    /// What the bitmaps mark, from the answer to `query-named-block-nodes`. `None` if they may have missed a write.
-    pub(super) fn unread_bytes(&self, nodes: &Value) -> Option<u64> {
+    /// What the bitmap marks, from the answer to `query-named-block-nodes`. `None` if it may have missed a write.
+    pub(super) fn written_bytes(&self, nodes: &Value) -> Option<u64> {
         let node = items(nodes).find(|it| it["node-name"] == *self.node)?;
-        let bitmap = |name: &str| items(&node["dirty-bitmaps"]).find(|it| it["name"] == name);
-        let (written, reading) = (bitmap(self.written)?, bitmap(self.reading)?);
+        let bitmap = items(&node["dirty-bitmaps"]).find(|it| it["name"] == self.bitmap)?;
         // A snapshot makes the node read-only, also below a filter that stays the device's node.
         let is_intact = node["ro"] == false
             && node["image"]["virtual-size"] == self.size
-            && written["recording"] == true;
-        is_intact.then_some(written["count"].as_u64()? + reading["count"].as_u64()?)
+            && bitmap["recording"] == true;
+        bitmap["count"].as_u64().filter(|_| is_intact)
     }
 }
 
@@ -66,7 +62,7 @@ mod tests {
 
     #[test]
     fn bitmaps_count_only_while_they_record_all_of_a_writable_node() {
-        let tracked = Tracked { node: &json!("n1"), size: 512, written: "w", reading: "r" };
+        let tracked = Tracked { node: &json!("n1"), size: 512, bitmap: "w" };
         let intact = json!([{
             "node-name": "n1", "ro": false, "image": { "virtual-size": 512 },
             "dirty-bitmaps": [
@@ -74,18 +70,17 @@ mod tests {
                 { "name": "r", "recording": false, "count": 4 },
             ],
         }]);
-        assert_eq!(tracked.unread_bytes(&intact), Some(7));
+        assert_eq!(tracked.written_bytes(&intact), Some(3));
         for (key, value) in [
             ("/0/node-name", json!("n2")),
             ("/0/ro", json!(true)),
             ("/0/image/virtual-size", json!(1024)),
             ("/0/dirty-bitmaps/0/recording", json!(false)),
             ("/0/dirty-bitmaps/0/name", json!("other")),
-            ("/0/dirty-bitmaps/1/name", json!("other")),
         ] {
             let mut nodes = intact.clone();
             *nodes.pointer_mut(key).unwrap() = value;
-            assert_eq!(tracked.unread_bytes(&nodes), None, "{key}");
+            assert_eq!(tracked.written_bytes(&nodes), None, "{key}");
         }
     }
 }

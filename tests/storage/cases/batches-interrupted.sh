@@ -1,6 +1,5 @@
 #!/bin/bash
-# The source's libvirtd is killed while a disk mirror has writes in flight. The next libvirtd cannot cancel the
-# mirror until those writes end, so Lifeboat must not leave them waiting for bandwidth.
+# The source's libvirtd is killed while the link is cut, and the data of a running guest's disk waits in the carrier.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
 image a1 "$IMAGES/db.raw" 64M 48
@@ -11,8 +10,8 @@ remember a1
 plan
 start_evacuation
 
-is_mirroring() { (($(sent_mib) >= 8)); }
-eventually is_mirroring
+is_copying() { (($(sent_mib) >= 8)); }
+eventually is_copying
 # The cut keeps writes in the carrier. The daemon is stopped so that it cannot ask libvirt before that begins to wait.
 lab wan cut
 lab kill a1 lifeboat STOP

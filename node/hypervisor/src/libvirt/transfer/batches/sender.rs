@@ -1,0 +1,232 @@
+//! Sends batches, until the guest has stopped for its switchover.
+
+use std::{
+    io,
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use lifeboat_replica::live::{Brake, Kind, Sink, Update};
+
+use super::{
+    Guest,
+    gate::{Gate, Held},
+    guest::Unread,
+};
+use crate::{
+    files::channel::FileChannel,
+    libvirt::{
+        activity::outgoing::Transfer,
+        api::{domain::outgoing_job, failure::Failure, raw},
+        disks::throttle::Throttles,
+        hold,
+        host::Host,
+    },
+};
+
+/// Between two batches. A block that the guest keeps rewriting is sent this often.
+const GAP: Duration = Duration::from_millis(200);
+/// How often the destination learns that an idle guest's recovery point is still current.
+const CONFIRMED_EVERY: Duration = Duration::from_secs(5);
+/// A read fails if QEMU gives up the disks for the switchover meanwhile.
+const READS: u32 = 3;
+/// A held write passes soon afterwards.
+const LONGEST_HOLD: Duration = Duration::from_millis(800);
+/// Up to this much is read before any of it is sent, so that the guest is less likely to write meanwhile.
+const BUFFER_BYTES: usize = 64 << 20;
+
+pub(crate) struct Batches<'a> {
+    host: &'a Host,
+    transfer: &'a Transfer,
+    guest: Guest,
+    gate: Gate,
+    /// libvirt's call that finishes the migration, while the last batch is being sent.
+    held: Option<Held>,
+    brake: Brake,
+    throttles: Throttles,
+    max_downtime: Duration,
+    /// How often the guest may be held back for a recovery point. `None` without a replica at the destination.
+    points_every: Option<Duration>,
+    /// When the copies were last as the disks at one instant, or the guest was last held back for that.
+    instant_at: Instant,
+}
+
+impl<'a> Batches<'a> {
+    /// Returns once the switchover could come. `libvirt` is the carrier's socket for that.
+    pub(crate) fn catch_up(
+        (host, transfer, channel): (&'a Host, &'a Transfer, &FileChannel),
+        mut guest: Guest,
+        libvirt: &Path,
+        max_downtime: Duration,
+        points_every: Option<Duration>,
+    ) -> Result<Self, Failure> {
+        Vec::from_iter(guest.indices()).into_iter().try_for_each(|it| guest.hold(it))?;
+        let mut this = Self {
+            host,
+            transfer,
+            gate: Gate::open(libvirt, guest.vm)?,
+            held: None,
+            brake: Brake::new(max_downtime),
+            throttles: Throttles::of(&guest.domain)?,
+            max_downtime,
+            points_every,
+            instant_at: Instant::now(),
+            guest,
+        };
+        hold::at("catch-up");
+        while !this.send_batch(channel, this.guest.unread()?)? {}
+        Ok(this)
+    }
+
+    /// libvirt must reach the destination through this.
+    pub(crate) fn socket(&self) -> &Path {
+        self.gate.socket()
+    }
+
+    /// Returns when the migration has ended.
+    pub(crate) fn run(mut self, channel: &FileChannel) {
+        if let Err(failure) = self.follow(channel)
+            && self.transfer.check().is_ok()
+            && self.lasts()
+        {
+            tracing::warn!(vm = %self.guest.vm, %failure, "cannot send the guest's writes");
+            self.transfer.cancel(&format!("the guest's writes could not be sent: {failure}"));
+        }
+        // libvirt fails now, and the reason above takes the place of its own.
+        self.held = None;
+        if self.transfer.check().is_err()
+            && outgoing_job(&self.guest.domain).is_ok_and(|it| it.is_some())
+        {
+            // Otherwise it fails at the gate.
+            let _ = raw::abort_job(&self.guest.domain);
+        }
+    }
+
+    fn lasts(&self) -> bool {
+        let current = self.host.activity.outgoing.get(self.guest.vm);
+        current.is_some_and(|it| std::ptr::eq(&*it, self.transfer))
+    }
+
+    fn follow(&mut self, channel: &FileChannel) -> Result<(), Failure> {
+        loop {
+            self.transfer.check()?;
+            self.held = self.gate.wait(GAP);
+            if self.held.is_some() {
+                break;
+            }
+            if !self.lasts() {
+                return Ok(());
+            }
+            let unread = self.guest.unread()?;
+            if !unread.is_empty() || self.instant_at.elapsed() >= CONFIRMED_EVERY {
+                self.send_batch(channel, unread)?;
+            }
+        }
+        hold::at("last-batch");
+        let (is_running, mut batch) =
+            (self.guest.is_running()?, Batch::new(channel, self.transfer));
+        if is_running || !self.read(self.guest.unread()?, &mut batch)?.is_empty() {
+            return Err(Failure::Refused("the guest has not stopped for its switchover".into()));
+        }
+        batch.finish(Kind::Last)?;
+        self.held.take().into_iter().for_each(Held::pass);
+        // The clean-up would delay the end of the guest's QEMU, and so its resumption.
+        while self.lasts() && self.transfer.check().is_ok() {
+            drop(self.gate.wait(GAP));
+        }
+        Ok(())
+    }
+
+    /// Gives what the guest has written meanwhile.
+    fn read(&mut self, unread: Unread, batch: &mut Batch<'_>) -> Result<Unread, Failure> {
+        if unread.is_empty() {
+            return Ok(unread);
+        }
+        self.transfer.expect_files(unread.bytes);
+        if !(1..READS).any(|_| self.guest.read(&unread, batch).is_ok()) {
+            self.guest.read(&unread, batch)?;
+        }
+        self.guest.unread()
+    }
+
+    /// Returns whether the batch leaves the copies as the disks were at one instant. A guest that never rests is held back
+    /// for that, once in each replication interval.
+    fn read_instant(&mut self, unread: Unread, batch: &mut Batch<'_>) -> Result<bool, Failure> {
+        let (began, domain) = (Instant::now(), self.guest.domain.clone());
+        let (mut unread, longest) =
+            (self.read(unread, batch)?, self.max_downtime.min(LONGEST_HOLD));
+        let is_due = self.points_every.is_some_and(|it| self.instant_at.elapsed() >= it);
+        // The guest must not wait for the link.
+        let fits = |batch: &Batch<'_>, unread: &Unread| {
+            batch.bytes + 2 * unread.bytes < BUFFER_BYTES as u64
+        };
+        if unread.is_empty() || !is_due || began.elapsed() > longest / 2 || !fits(batch, &unread) {
+            return Ok(unread.is_empty());
+        }
+        self.instant_at = Instant::now();
+        let read = self.throttles.hold(&domain).and_then(|()| {
+            unread = self.guest.unread()?;
+            while self.instant_at.elapsed() < longest / 2
+                && !unread.is_empty()
+                && fits(batch, &unread)
+            {
+                unread = self.read(std::mem::take(&mut unread), batch)?;
+            }
+            Ok(unread.is_empty())
+        });
+        self.throttles.release(&domain).and(read)
+    }
+
+    /// Returns whether it was short enough for a switchover.
+    fn send_batch(&mut self, channel: &FileChannel, unread: Unread) -> Result<bool, Failure> {
+        let (began, mut batch) = (Instant::now(), Batch::new(channel, self.transfer));
+        let is_instant = self.read_instant(unread, &mut batch)?;
+        if is_instant {
+            self.instant_at = Instant::now();
+        }
+        self.guest.end_exports()?;
+        let bytes = batch.finish(if is_instant { Kind::Instant } else { Kind::Partial })?;
+        self.guest.confirm();
+        let is_short = self.brake.note_batch(bytes, began.elapsed());
+        if let Some(limit) = self.brake.limit() {
+            self.throttles.slow_down(&self.guest.domain, limit)?;
+        }
+        Ok(is_short)
+    }
+}
+
+/// The updates of one batch, on their way to the channel.
+struct Batch<'a> {
+    channel: &'a FileChannel,
+    transfer: &'a Transfer,
+    waiting: Vec<(Update, Vec<u8>)>,
+    /// Of all its data so far.
+    bytes: u64,
+}
+
+impl<'a> Batch<'a> {
+    fn new(channel: &'a FileChannel, transfer: &'a Transfer) -> Self {
+        Self { channel, transfer, waiting: Vec::new(), bytes: 0 }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let (channel, transfer) = (self.channel, self.transfer);
+        self.waiting
+            .drain(..)
+            .try_for_each(|(it, bytes)| super::send(channel, transfer, it, &bytes))
+    }
+
+    /// Returns once it is durable at the destination. Gives the bytes of its data.
+    fn finish(mut self, kind: Kind) -> io::Result<u64> {
+        self.put(Update::End(kind), &[])?;
+        self.flush().and_then(|()| self.channel.receive()).map(|()| self.bytes)
+    }
+}
+
+impl Sink for Batch<'_> {
+    fn put(&mut self, update: Update, bytes: &[u8]) -> io::Result<()> {
+        self.waiting.push((update, bytes.into()));
+        self.bytes += bytes.len() as u64;
+        if self.bytes > BUFFER_BYTES as u64 { self.flush() } else { Ok(()) }
+    }
+}
