@@ -13,9 +13,11 @@ plan
 start_evacuation
 eventually sends_memory a1 db
 expect_equal "state of db" "$(state a1 db)" paused
-lifeboat cancel --abort
+hold a1 migrate
+virsh_at a1 domjobabort db
 eventually expect_only_at a1 db running
 
-lifeboat evacuate db --to B --yes
+release a1 migrate
+lifeboat report --follow
 expect_only_at b1 db running
 says a1 report '.arrived[0].downtime_ms > 5000'

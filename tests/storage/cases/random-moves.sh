@@ -81,6 +81,8 @@ move_once() {
         cause "$action" "$victim"
     fi
     eventually has_settled "$state"
+    # A snapshot that libvirt has refused leaves its file behind, which would block the return.
+    [[ $(disk_of "$to" "$vm") == *".s$move" ]] || on "$from" find "$IMAGES" -name "*.s$move" -delete
     [[ $state == running ]] || virsh_at "$to" start "$vm"
     eventually writes_at "$to" "$vm"
     [[ $action != discard ]] || guest_io "$to" "$vm" 0 "read -q -P 0 $((RING_MIB + 4))M 4M"

@@ -250,6 +250,8 @@ impl Call {
             thread::sleep(LOCK_POLL);
         }
         hold::at("locked");
+        let live = domain.xml_desc(0)?;
+        self.storage.planned.iter().try_for_each(|it| it.check(&live))?;
         if self
             .storage
             .source_xml
@@ -258,8 +260,6 @@ impl Call {
         {
             return Err(Failure::Changed("its definition".into()));
         }
-        let live = domain.xml_desc(0)?;
-        self.storage.planned.iter().try_for_each(|it| it.check(&live))?;
         // libvirt resumes a guest that is paused under this lock, if the migration fails.
         if self.storage.pauses {
             domain.suspend()?;

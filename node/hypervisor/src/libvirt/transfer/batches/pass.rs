@@ -71,7 +71,10 @@ pub(crate) fn send(
     let (is_layer, cluster, size) = (disk.is_layer, disk.granularity, contents.size());
     let mut sink = |update, bytes: &[u8]| match update {
         // Without an image below, the copy has zeros there already.
-        Update::Zeros(_, _, length) if !is_layer => Ok(transfer.advance(Step::Skipped(length))),
+        Update::Zeros(_, _, length) if !is_layer => {
+            transfer.advance(Step::Skipped(length));
+            Ok(())
+        }
         _ => super::send(channel, transfer, update, bytes),
     };
     for offset in (0..size).step_by(WINDOW_BYTES as usize) {
