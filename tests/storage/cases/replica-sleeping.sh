@@ -18,10 +18,12 @@ evacuate 0
 expect_below "MiB sent" $(($(sent_mib) - before)) 20
 eventually expect_output 'status: running' virsh_at b1 qemu-monitor-command desk --hmp 'info status'
 
-echo "== a guest that is restored while paused must run before a round can read its disks"
+echo "== a guest that is restored while paused is replicated, and stays paused"
 await_replica b1 desk
+mark b1 desk 7
 virsh_at b1 'suspend desk; managedsave desk; start desk'
-asks_to_resume() { expect_exit 1 lifeboat_at b1 protect desk --wait 2>&1 | grep 'resume it'; }
-eventually asks_to_resume
+eventually lifeboat_at b1 protect desk --wait
+has_mark a1 "$(replica_file a1 desk.qcow2)" 7
+expect_state b1 desk paused
 virsh_at b1 resume desk
 eventually lifeboat_at b1 protect desk --wait
