@@ -562,7 +562,7 @@ mod tests {
             problem.text.starts_with("b1 ") && problem.code == Code::VersionIncompatible,
             "{problem}"
         );
-        assert!(problem.text.contains("0.3.0"), "{problem}");
+        assert!(problem.text.ends_with("upgrade it"), "{problem}");
         let text = hosts(&status.hosts, &peers);
         assert!(text.contains("incompatible") && text.trim_end().ends_with("2m"), "{text}");
 

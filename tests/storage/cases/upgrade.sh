@@ -32,7 +32,7 @@ eventually names_incompatible b1 a1
 eventually names_incompatible a1 b1
 expect_equal "the oldest point" "$(point_contents b1 db "$oldest_time")" "$oldest"
 expect_output 300Mbit/s lifeboat_at b1 config show
-expect_refusal 'runs a release' lifeboat_at b1 recover --from a1 mail --source-is-off
+expect_refusal 'still accepts connections' lifeboat_at b1 recover --from a1 mail --source-is-off
 expect_only_at a1 mail running
 
 echo "== the last host continues its old replica"

@@ -64,8 +64,8 @@ async fn a_release_without_streams_is_refused_with_advice_and_told_the_versions(
     let both =
         tokio::time::timeout(Duration::from_secs(60), async { tokio::join!(answer, refusal) });
     let (answer, reason) = both.await.unwrap();
-    assert_eq!(answer, [0xfe, 15, 16, 0]);
-    assert!(reason.contains("13 to 14") && reason.contains("0.3.0"), "{reason}");
+    assert_eq!(answer, [0xfe, 17, 17, 0]);
+    assert!(reason.contains("13 to 14") && reason.ends_with("upgrade it"), "{reason}");
     assert_eq!(new.transport.incompatible_peers(), [("old".to_owned(), 14)].into());
 }
 
