@@ -15,6 +15,7 @@ eventually expect_state a1 desk pmsuspended
 protect desk
 before=$(sent_mib)
 evacuate 0
+says a1 report '.arrived[0].attempts == 1'
 expect_below "MiB sent" $(($(sent_mib) - before)) 20
 eventually expect_output 'status: running' virsh_at b1 qemu-monitor-command desk --hmp 'info status'
 

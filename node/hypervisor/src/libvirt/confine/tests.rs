@@ -194,7 +194,7 @@ fn the_filter_passes_only_the_accepted_migration() {
     assert_refused(prepare("unix:///run/other", &good, VIR_MIGRATE_PAUSED), "migrate_uri");
     assert_refused(
         prepare(uri, &good, VIR_MIGRATE_PAUSED | VIR_MIGRATE_NON_SHARED_DISK),
-        "disks_uri",
+        "must not copy disks",
     );
     assert_refused(prepare(uri, &good, 0), "paused");
     assert_refused(prepare(uri, &bad, VIR_MIGRATE_PAUSED), "/etc/hosts");

@@ -158,7 +158,12 @@ impl Migrations {
                     .contains(&event)
                 {
                     self.host.activity.unresumed.clear(vm);
-                    self.host.activity.outgoing.state_changed(vm);
+                    // A migration wakes a sleeping guest itself.
+                    if (event, detail)
+                        != (sys::VIR_DOMAIN_EVENT_STARTED, sys::VIR_DOMAIN_EVENT_STARTED_WAKEUP)
+                    {
+                        self.host.activity.outgoing.state_changed(vm);
+                    }
                 }
                 if meaning == Some(HypervisorEvent::Arrived(vm)) {
                     self.announce_arrival(vm);

@@ -29,8 +29,7 @@ const SHUT_DOWN: &str = "shut a guest down";
 const WAKES_WITHIN: Duration = Duration::from_secs(3);
 const WAKE_POLL: Duration = Duration::from_millis(20);
 
-/// Wakes a guest that has suspended itself to memory. libvirt gives such a guest no overlay, and lists it as running
-/// after a migration.
+/// Wakes a guest that has suspended itself to memory. libvirt would list it as running after a migration.
 pub(super) fn wake(domain: &Domain) -> Result<(), Failure> {
     let sleeps = || raw::state(domain).map(|(state, _)| state == sys::VIR_DOMAIN_PMSUSPENDED);
     if sleeps()? {

@@ -89,7 +89,7 @@ fn exchange<'a>(
     }
     let _turn = handover::make_ready(&migrations.replication, vm, &domain, transfer)?;
     if let Err(failure) = power::wake(&domain) {
-        tracing::warn!(%vm, %failure, "cannot wake the guest, so its disks are copied in full");
+        tracing::warn!(%vm, %failure, "cannot wake the guest");
     }
     // The manifest's copy has files in place of volumes that leave their site.
     let first_definition = domain.xml_desc(0)?;

@@ -64,7 +64,7 @@ pub(crate) struct Guest {
 pub(super) struct Disk {
     /// What messages call it.
     label: String,
-    node: Value,
+    pub(super) node: Value,
     size: u64,
     /// The name of that bitmap.
     unconfirmed: String,
@@ -223,14 +223,19 @@ impl Guest {
     }
 
     /// This also activates a disk that QEMU has given up for the switchover.
-    fn export(&self, name: &str, index: usize, (key, value): (&str, Value)) -> Result<(), Failure> {
+    pub(super) fn export(
+        &self,
+        name: &str,
+        index: usize,
+        (key, value): (&str, Value),
+    ) -> Result<(), Failure> {
         let node = &self.disks[&index].node;
         let options =
             json!({ "type": "nbd", "id": name, "name": name, "node-name": node, key: value });
         execute(&self.domain, "block-export-add", options).map(drop)
     }
 
-    fn connect(&self, export: &str, context: Context<'_>) -> Result<Nbd, Failure> {
+    pub(super) fn connect(&self, export: &str, context: Context<'_>) -> Result<Nbd, Failure> {
         let stream = UnixStream::connect(&self.socket).map_err(at(&self.socket))?;
         Ok(Nbd::open(stream, export, context)?)
     }

@@ -10,11 +10,13 @@
 
 mod gate;
 mod guest;
+mod holds;
 pub(crate) mod leftovers;
 pub(crate) mod pass;
 mod proof;
 pub(crate) mod receiver;
 mod sender;
+mod watch;
 
 use std::io;
 

@@ -12,6 +12,8 @@ use super::{
     Guest,
     gate::{Gate, Held},
     guest::Unread,
+    holds::Holds,
+    watch::Watch,
 };
 use crate::{
     files::channel::FileChannel,
@@ -30,8 +32,6 @@ const GAP: Duration = Duration::from_millis(200);
 const CONFIRMED_EVERY: Duration = Duration::from_secs(5);
 /// A read fails if QEMU gives up the disks for the switchover meanwhile.
 const READS: u32 = 3;
-/// A held write passes soon afterwards.
-const LONGEST_HOLD: Duration = Duration::from_millis(800);
 /// Up to this much is read before any of it is sent, so that the guest is less likely to write meanwhile.
 const BUFFER_BYTES: usize = 64 << 20;
 
@@ -44,10 +44,9 @@ pub(crate) struct Batches<'a> {
     held: Option<Held>,
     brake: Brake,
     throttles: Throttles,
-    max_downtime: Duration,
-    /// How often the guest may be held back for a recovery point. `None` without a replica at the destination.
-    points_every: Option<Duration>,
-    /// When the copies were last as the disks at one instant, or the guest was last held back for that.
+    /// `None` without a replica at the destination.
+    holds: Option<Holds>,
+    /// When the copies were last as the disks at one instant.
     instant_at: Instant,
 }
 
@@ -68,8 +67,7 @@ impl<'a> Batches<'a> {
             held: None,
             brake: Brake::new(max_downtime),
             throttles: Throttles::of(&guest.domain)?,
-            max_downtime,
-            points_every,
+            holds: points_every.map(|every| Holds::new(every, max_downtime)),
             instant_at: Instant::now(),
             guest,
         };
@@ -150,31 +148,30 @@ impl<'a> Batches<'a> {
     }
 
     /// Returns whether the batch leaves the copies as the disks were at one instant. A guest that never rests is held back
-    /// for that, once in each replication interval.
+    /// for that.
     fn read_instant(&mut self, unread: Unread, batch: &mut Batch<'_>) -> Result<bool, Failure> {
-        let (began, domain) = (Instant::now(), self.guest.domain.clone());
-        let (mut unread, longest) =
-            (self.read(unread, batch)?, self.max_downtime.min(LONGEST_HOLD));
-        let is_due = self.points_every.is_some_and(|it| self.instant_at.elapsed() >= it);
+        let (vm, age) = (self.guest.vm, self.instant_at.elapsed());
+        let longest =
+            self.holds.as_ref().filter(|_| !unread.is_empty()).and_then(|it| it.limit(age));
+        let Some(longest) = longest else { return Ok(self.read(unread, batch)?.is_empty()) };
+        self.holds.iter_mut().for_each(|it| it.note_failure(age));
+        // The migration does not depend on a recovery point.
+        let skip = |failure: &Failure| tracing::debug!(%vm, %failure, "no recovery point now");
+        let watch = Watch::begin(&mut self.guest).inspect_err(skip).ok();
+        // A disk that was at rest may have been written to before the watch began.
+        let unread = self.read(self.guest.unread()?, batch)?;
         // The guest must not wait for the link.
-        let fits = |batch: &Batch<'_>, unread: &Unread| {
-            batch.bytes + 2 * unread.bytes < BUFFER_BYTES as u64
-        };
-        if unread.is_empty() || !is_due || began.elapsed() > longest / 2 || !fits(batch, &unread) {
+        let room = (BUFFER_BYTES as u64).saturating_sub(batch.bytes);
+        let Some(mut watch) = watch.filter(|_| !unread.is_empty() && unread.bytes < room) else {
             return Ok(unread.is_empty());
-        }
-        self.instant_at = Instant::now();
-        let read = self.throttles.hold(&domain).and_then(|()| {
-            unread = self.guest.unread()?;
-            while self.instant_at.elapsed() < longest / 2
-                && !unread.is_empty()
-                && fits(batch, &unread)
-            {
-                unread = self.read(std::mem::take(&mut unread), batch)?;
-            }
-            Ok(unread.is_empty())
-        });
-        self.throttles.release(&domain).and(read)
+        };
+        let deadline = Instant::now() + longest;
+        let held = self.throttles.hold(&self.guest.domain);
+        let read = held.and_then(|()| watch.read_in_gap(deadline, room, batch));
+        self.throttles.release(&self.guest.domain)?;
+        // That fails if the bitmaps have missed a write.
+        self.guest.unread()?;
+        Ok(read.inspect_err(skip).unwrap_or(false))
     }
 
     /// Returns whether it was short enough for a switchover.
@@ -183,6 +180,7 @@ impl<'a> Batches<'a> {
         let is_instant = self.read_instant(unread, &mut batch)?;
         if is_instant {
             self.instant_at = Instant::now();
+            self.holds.iter_mut().for_each(Holds::note_point);
         }
         self.guest.end_exports()?;
         let bytes = batch.finish(if is_instant { Kind::Instant } else { Kind::Partial })?;
