@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-/// A batch of this size takes long only because of the link's delay.
+/// A batch of this size takes long only because of a delay of the link or the host, which slowing the guest does not shorten.
 const FEW_BYTES: u64 = 256 << 10;
 /// No link is expected to answer sooner.
 const SHORTEST_GOAL: Duration = Duration::from_millis(500);
@@ -15,23 +15,30 @@ const LOWEST_LIMIT: u64 = 16 << 10;
 pub struct Brake {
     goal: Duration,
     previous_bytes: Option<u64>,
+    /// What the last two batches of few bytes have taken. One of them may have met an outage.
+    delays: [Duration; 2],
     limit: Option<u64>,
 }
 
 impl Brake {
     /// For a guest that may be paused for so long.
     pub fn new(max_downtime: Duration) -> Self {
-        Self { goal: max_downtime.max(SHORTEST_GOAL), previous_bytes: None, limit: None }
+        let (goal, delays) = (max_downtime.max(SHORTEST_GOAL), [Duration::ZERO; 2]);
+        Self { goal, previous_bytes: None, delays, limit: None }
     }
 
     /// A batch has taken so long. Returns whether that is short enough for a switchover.
     pub fn note_batch(&mut self, bytes: u64, took: Duration) -> bool {
-        let is_short = took <= self.goal || bytes <= FEW_BYTES;
+        if bytes <= FEW_BYTES {
+            self.delays = [self.delays[1], took];
+        }
+        let for_data = took.saturating_sub(self.delays[0].min(self.delays[1]));
+        let is_short = for_data <= self.goal || bytes <= FEW_BYTES;
         let shrinks = self.previous_bytes.replace(bytes).is_none_or(|before| bytes <= before / 2);
         if !is_short && !shrinks {
             let rate = (bytes as f64 / took.as_secs_f64()) as u64;
             self.limit = Some((self.limit.unwrap_or(rate).min(rate) / 2).max(LOWEST_LIMIT));
-        } else if took <= self.goal / 2 {
+        } else if for_data <= self.goal / 2 {
             self.limit = self.limit.map(|it| it.saturating_add(it / 8).min(1 << 40));
         }
         is_short
@@ -57,6 +64,20 @@ mod tests {
             is_short
         };
         ((1..100).find(is_short).expect("it converges"), brake.limit())
+    }
+
+    #[test]
+    fn a_long_delay_does_not_keep_a_modest_guest_slow() {
+        let (mut brake, mut bytes, write_rate) = (Brake::new(Duration::ZERO), 0.0, 4e5_f64);
+        let mut send = || {
+            let took = 1.0 + bytes / 2e6;
+            brake.note_batch(bytes as u64, Duration::from_secs_f64(took));
+            let rate = write_rate.min(brake.limit().map_or(f64::MAX, |it| it as f64));
+            bytes = took * rate;
+            rate
+        };
+        let rates = Vec::from_iter((0..30).map(|_| send()));
+        assert!(rates[20..].iter().all(|it| *it == write_rate), "{rates:?}");
     }
 
     #[test]

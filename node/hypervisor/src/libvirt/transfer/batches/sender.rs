@@ -157,7 +157,7 @@ impl<'a> Batches<'a> {
         self.holds.iter_mut().for_each(|it| it.note_failure(age));
         // The migration does not depend on a recovery point.
         let skip = |failure: &Failure| tracing::debug!(%vm, %failure, "no recovery point now");
-        let watch = Watch::begin(&mut self.guest).inspect_err(skip).ok();
+        let watch = batch.aside(|_| Watch::begin(&mut self.guest)).inspect_err(skip).ok();
         // A disk that was at rest may have been written to before the watch began.
         let unread = self.read(self.guest.unread()?, batch)?;
         // The guest must not wait for the link.
@@ -165,13 +165,15 @@ impl<'a> Batches<'a> {
         let Some(mut watch) = watch.filter(|_| !unread.is_empty() && unread.bytes < room) else {
             return Ok(unread.is_empty());
         };
-        let deadline = Instant::now() + longest;
-        let held = self.throttles.hold(&self.guest.domain);
-        let read = held.and_then(|()| watch.read_in_gap(deadline, room, batch));
-        self.throttles.release(&self.guest.domain)?;
-        // That fails if the bitmaps have missed a write.
-        self.guest.unread()?;
-        Ok(read.inspect_err(skip).unwrap_or(false))
+        let (guest, throttles) = (&self.guest, &self.throttles);
+        batch.aside(move |batch| {
+            let (deadline, held) = (Instant::now() + longest, throttles.hold(&guest.domain));
+            let read = held.and_then(|()| watch.read_in_gap(deadline, room, batch));
+            throttles.release(&guest.domain)?;
+            // That fails if the bitmaps have missed a write.
+            guest.unread()?;
+            Ok(read.inspect_err(skip).unwrap_or(false))
+        })
     }
 
     /// Returns whether it was short enough for a switchover.
@@ -183,9 +185,10 @@ impl<'a> Batches<'a> {
             self.holds.iter_mut().for_each(Holds::note_point);
         }
         self.guest.end_exports()?;
+        let (aside_bytes, aside_time) = batch.aside;
         let bytes = batch.finish(if is_instant { Kind::Instant } else { Kind::Partial })?;
         self.guest.confirm();
-        let is_short = self.brake.note_batch(bytes, began.elapsed());
+        let is_short = self.brake.note_batch(bytes - aside_bytes, began.elapsed() - aside_time);
         if let Some(limit) = self.brake.limit() {
             self.throttles.slow_down(&self.guest.domain, limit)?;
         }
@@ -200,11 +203,21 @@ struct Batch<'a> {
     waiting: Vec<(Update, Vec<u8>)>,
     /// Of all its data so far.
     bytes: u64,
+    /// The bytes and the time that only a recovery point has needed. The last batch has none, so they slow no guest.
+    aside: (u64, Duration),
 }
 
 impl<'a> Batch<'a> {
     fn new(channel: &'a FileChannel, transfer: &'a Transfer) -> Self {
-        Self { channel, transfer, waiting: Vec::new(), bytes: 0 }
+        Self { channel, transfer, waiting: Vec::new(), bytes: 0, aside: Default::default() }
+    }
+
+    /// Does something that only a recovery point needs.
+    fn aside<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let (bytes, began) = (self.bytes, Instant::now());
+        let result = work(self);
+        self.aside = (self.aside.0 + self.bytes - bytes, self.aside.1 + began.elapsed());
+        result
     }
 
     fn flush(&mut self) -> io::Result<()> {
