@@ -24,6 +24,7 @@ lab wan set --rate 100mbit
 
 # The helpers of the lab draw numbers too, so the choices have a generator of their own.
 draws=$SEED
+declare action delay victim
 draw() { # VARIABLE CHOICE...
     draws=$(((draws * 1103515245 + 12345) % 2147483648))
     printf -v "$1" %s "${@:(draws >> 16) % ($# - 1) + 2:1}"

@@ -11,18 +11,20 @@ use crate::world::{FOR_EVER, MOVE, World, hear, say, soon};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_link_in_place_of_a_qemu_socket_is_refused() {
-    let world = World::new().await;
-    world.share(1_000_000, FOR_EVER).await;
-    world.agree(MOVE, &["memory", "disks"], 1).await;
-    let path = |name| world.destination.path(name);
-    let (first, second) = (world.hypervisor("first"), world.hypervisor("second"));
-    symlink(path("first"), path("memory")).expect("a symbolic link");
-    fs::hard_link(path("second"), path("disks")).expect("a hard link");
-    for (channel, target) in [("memory", first), ("disks", second)] {
-        let mut near = UnixStream::connect(world.source.path(channel)).await.expect("connected");
+    for kind in ["symbolic", "hard"] {
+        let world = World::new().await;
+        world.share(1_000_000, FOR_EVER).await;
+        world.agree(MOVE, &["memory"], 1).await;
+        let target = world.hypervisor("other");
+        let (other, memory) = (world.destination.path("other"), world.destination.path("memory"));
+        match kind {
+            "symbolic" => symlink(other, memory).expect("a symbolic link"),
+            _ => fs::hard_link(other, memory).expect("a hard link"),
+        }
+        let mut near = UnixStream::connect(world.source.path("memory")).await.expect("connected");
         tokio::select! {
             biased;
-            _ = target.accept() => panic!("the link at {channel} was followed"),
+            _ = target.accept() => panic!("the {kind} link was followed"),
             read = soon("the connection closes", near.read_u8()) => assert!(read.is_err()),
         }
     }
