@@ -1,4 +1,4 @@
-//! The emulated guests that must stand still while their memory is copied.
+//! The emulated guests that must be paused while their memory is copied.
 //!
 //! Under TCG, QEMU before 9.0 misses some writes to memory during a migration. Its commit 03bfc2188f fixes that.
 

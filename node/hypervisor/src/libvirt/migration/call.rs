@@ -72,7 +72,7 @@ pub(super) struct Offer {
 pub(super) struct StoragePlan {
     /// The disks for which all of this holds. `None` if the drivers have agreed on nothing.
     pub(super) planned: Option<PlannedDisks>,
-    /// Whether the guest must stand still from the start, because its QEMU would lose writes to its memory.
+    /// Whether the guest must be paused for the whole migration, because its QEMU would lose writes to its memory.
     pub(super) pauses: bool,
     /// Whether it has shared files, which libvirt refuses on file systems that it does not know to be shared.
     pub(super) sharing_proven: bool,

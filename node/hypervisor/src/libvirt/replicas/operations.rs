@@ -107,7 +107,7 @@ impl Replication {
                 if domain.as_ref().map(overlay::is_on).transpose()? == Some(true) {
                     return Err(Failure::Refused(match seal::is_pending(&replication.host, vm) {
                         true => "its earlier recovery points are still being copied off its disks, so it stays protected; try again when `lifeboat doctor` no longer reports that".into(),
-                        false => "it has a temporary overlay until it is resumed".into(),
+                        false => "its temporary overlay is not merged yet; try again".into(),
                     }));
                 }
             } else if name.is_none() {

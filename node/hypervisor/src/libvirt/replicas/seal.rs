@@ -87,7 +87,7 @@ pub(super) fn obstacle(host: &Host, vm: VmId) -> Option<Finding> {
         Some(why) => Finding::blocker(
             "points-copying",
             format!("its earlier recovery points cannot be copied off its disks: {why}"),
-            "correct that, or delete those points with `lifeboat unprotect`; its replication goes on meanwhile",
+            "correct that, and the copy continues by itself; its replication goes on meanwhile",
         ),
     })
 }
